@@ -40,7 +40,6 @@ use crate::leadership::machine::Event;
 use crate::leadership::timing::TimingModel;
 use crate::peers::table::PeerTable;
 use crate::raft::QuorateRaft;
-use crate::raft::commit_notices::CommitNotices;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::state_machine::StateMachine;
 use crate::repair::RepairError;
@@ -285,7 +284,6 @@ pub async fn start_raft(
     elector.report(Event::Repairing(is_repairing));
     let (reverts, revert_requests) = reverts::channel();
     let network = PeerNetworkFactory {
-        commit_notices: CommitNotices::default(),
         reverts,
         unreadable_from: log.reader().unreadable_from(),
         transport,

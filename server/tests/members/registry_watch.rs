@@ -367,7 +367,7 @@ async fn a_routing_stream_ends_when_any_new_instance_is_hidden() {
         let entries = vec![v1::AclEntry { permissions: 31, scheme: "digest".into(), id: user }];
         let create = v1::CreateRequest {
             path: name().instance_path(replaced),
-            data: Some(Instance::new(replaced, "10.0.0.2", 80).encode().into()),
+            data: Some(Instance::new(replaced, "10.0.0.2", 80).encode()),
             acl: Some(v1::Acl { entries }),
             ..Default::default()
         };

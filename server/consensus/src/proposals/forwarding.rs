@@ -22,7 +22,6 @@ use crate::leadership::elector::Elector;
 use crate::peers::Peers;
 use crate::peers::messages::{Envelope, decode, decode_extended, encode};
 use crate::peers::streams::{Responses, serve};
-use crate::raft::commit_notices::CommitNotices;
 
 /// How often the leader sends a reading of its clock.
 const READING_INTERVAL: Duration = Duration::from_secs(10);
@@ -66,7 +65,6 @@ pub(crate) struct ForwardedStream {
     pub proposals: Arc<Proposals>,
     pub peers: Arc<Peers>,
     pub elector: Arc<Elector>,
-    pub commit_notices: CommitNotices,
 }
 
 impl ForwardedStream {
@@ -112,7 +110,6 @@ impl ForwardedStream {
                     let (envelope, group, is_extended) = decode_group(&bytes, origin)?;
                     self.peers.check_envelope(&envelope)?;
                     has_deadlines |= is_extended;
-                    self.commit_notices.record_forwarded(envelope.from);
                     // The queue may stay full after this member loses leadership, so stop waiting then.
                     tokio::select! {
                         biased;

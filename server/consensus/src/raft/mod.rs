@@ -3,7 +3,6 @@
 //! [`network`] sends Raft's messages, [`service`] receives them, and [`state_machine`] applies committed entries.
 
 mod append_backlog;
-pub(crate) mod commit_notices;
 pub mod network;
 pub mod service;
 pub mod state_machine;

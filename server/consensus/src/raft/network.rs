@@ -31,7 +31,6 @@ use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::commit_notices::CommitNotices;
 use crate::leadership::elector::{Elector, EventGuard};
 use crate::leadership::machine::{Event, Machine, SnapshotPhase};
 use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
@@ -70,8 +69,6 @@ pub(crate) struct PeerNetworkFactory {
     pub timing: Arc<TimingModel>,
     /// Blocks outgoing Raft messages while this member is suspended, so that the others elect a new leader.
     pub elector: Arc<Elector>,
-    /// Decides when a follower learns of a commit.
-    pub commit_notices: CommitNotices,
     /// Checks each conflict before Raft sees it.
     pub reverts: Reverts,
     /// The highest index from which damage has kept entries from being replicated.
@@ -284,7 +281,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
             let mut before = None;
-            let input = self.shared.commit_notices.coalesce(envelope.to, input);
             let outbound = input.map(move |request| {
                 let last = request.last_log_id();
                 // A request that only advances the commit index gets no response, so it is not counted.

@@ -39,7 +39,6 @@ use crate::peers::routes::{Route, Routes, Topic};
 use crate::proposals::cluster_clock::ClusterClock;
 use crate::proposals::{Capacity, Group, Proposals};
 use crate::raft::Node;
-use crate::raft::commit_notices::CommitNotices;
 use crate::raft::service::RaftService;
 use crate::reads::Reads;
 use crate::reads::follower_quorum::FollowerQuorum;
@@ -69,7 +68,6 @@ struct Parts {
     reads: Arc<Reads>,
     touches: Touches,
     pair: FollowerQuorum,
-    commit_notices: CommitNotices,
     serving: ServingState,
     membership: Membership,
     snapshots: Arc<Snapshots>,

@@ -58,13 +58,8 @@ impl PeerHandler for PeerService {
             StreamKind::Append => parts.raft.clone().append_stream(input),
             StreamKind::Snapshot => parts.raft.clone().snapshot_stream(input),
             StreamKind::Propose => {
-                let stream = ForwardedStream {
-                    proposals: parts.proposals.clone(),
-                    peers: parts.peers.clone(),
-                    elector: parts.elector.clone(),
-                    commit_notices: parts.commit_notices.clone(),
-                };
-                stream.serve(input)
+                let (proposals, peers) = (parts.proposals.clone(), parts.peers.clone());
+                ForwardedStream { proposals, peers, elector: parts.elector.clone() }.serve(input)
             }
         }
     }

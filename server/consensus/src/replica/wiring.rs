@@ -100,7 +100,6 @@ impl Wiring {
 
     fn build_parts(self) -> (Parts, TaskInputs) {
         let Wiring { started, local, workers, repairs, environment, .. } = self;
-        let commit_notices = started.network.commit_notices.clone();
         let PeerNetworkFactory { transport, snapshots, cluster, member, peer_table, timing, elector, .. } =
             started.network;
         let (published, leadership) = watch::channel(Leadership::default());
@@ -163,7 +162,6 @@ impl Wiring {
                 receiver: self.touches,
             },
             pair,
-            commit_notices,
             routes: Routes::default(),
             serving: ServingState::default(),
             identity: Arc::new(started.identity),
