@@ -60,7 +60,7 @@ impl Scheduler {
 mod tests {
     use std::time::Duration;
 
-    use tokio::time::{Instant, sleep};
+    use tokio::time::{Instant, sleep, sleep_until};
 
     use super::*;
 
@@ -69,7 +69,7 @@ mod tests {
         let started = Instant::now();
         let timer = move || {
             spawn(Box::pin(async move {
-                sleep(Duration::from_secs(1)).await;
+                sleep_until(started + Duration::from_secs(1)).await;
                 started.elapsed().as_secs()
             }))
         };

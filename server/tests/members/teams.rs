@@ -63,7 +63,7 @@ const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode
 
 /// Every route of the web console, as (method and path, request body, expected outcome for a caller from
 /// another team).
-const CONSOLE_ROUTES: [(&str, &str, Outcome); 39] = [
+const CONSOLE_ROUTES: [(&str, &str, Outcome); 40] = [
     ("GET /api/me", "", Filtered),
     ("POST /api/login", "shop:guessed", Filtered),
     ("DELETE /api/login", "", Filtered),
@@ -78,6 +78,7 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 39] = [
     ("DELETE /api/node", "", Denied),
     ("GET /api/value", "", Denied),
     ("PUT /api/value", "x", Denied),
+    ("GET /api/decoded", "", Denied),
     ("GET /api/watchers", "", Denied),
     ("GET /api/history", "", Filtered),
     ("GET /api/search", "", Denied),
