@@ -24,7 +24,7 @@ const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
     ("silence_not_withdrawn", Ending::Healed, 3),
     ("slow_leader_is_kept", Ending::Healed, 6),
     ("damaged_member_votes", Ending::Damaged, 3),
-    ("pauses_ignored", Ending::Starved, 0),
+    ("pauses_ignored", Ending::Starved, 8),
 ];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.
