@@ -87,7 +87,7 @@ pub async fn run(arguments: GetArguments, context: &mut Context) -> Outcome {
             },
             decoded: decoded.as_ref().filter(|_| decode).map(DecodedJson::from),
             field,
-            hex: hex.then(|| quorate_decode::hex(bytes)),
+            hex: hex.then(|| quorate_core::text::human::hex(bytes)),
         });
     }
 

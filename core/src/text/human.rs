@@ -31,7 +31,12 @@ pub fn duration(ms: u64) -> String {
 
 /// Formats bytes as lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes.iter().copied().flat_map(hex_digits).collect()
+}
+
+/// Returns a byte's two lowercase hexadecimal digits. It allocates nothing, because a value may have millions of bytes.
+pub fn hex_digits(byte: u8) -> [char; 2] {
+    [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
 }
 
 /// Returns the message of the innermost error, for libraries whose outer errors name only their own steps.

@@ -17,6 +17,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
+use quorate_core::text::human::hex_digits;
 use quorate_core::text::{self, escape_bytes};
 use thiserror::Error;
 
@@ -187,15 +188,6 @@ pub fn hex_dump(data: &[u8]) -> String {
         dump += &format!("{:06x}  {digits:<48} {letters}\n", number * 16);
     }
     dump
-}
-
-/// Formats bytes as hexadecimal digits without spaces.
-pub fn hex(data: &[u8]) -> String {
-    data.iter().copied().flat_map(hex_digits).collect()
-}
-
-fn hex_digits(byte: u8) -> [char; 2] {
-    [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
 }
 
 /// Returns the text after a byte order mark of UTF-8 or UTF-16, which editors on Windows write.

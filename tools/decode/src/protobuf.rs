@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use prost::bytes::Buf;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use quorate_core::text::human::hex;
 use serde::Serialize;
 
-use crate::{DEPTH_MAX, Error, FIELDS_MAX, Format, Json, count_controls, hex};
+use crate::{DEPTH_MAX, Error, FIELDS_MAX, Format, Json, count_controls};
 
 /// A field's value in the wire format.
 enum Wire<'a> {
