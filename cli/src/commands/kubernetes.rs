@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_kubernetes::Options;
+use quorate_kubernetes::{CommonOptions, Options};
 
 use super::sources::{self, SourceCommand, label};
 use crate::context::Context;
@@ -52,17 +52,17 @@ pub async fn run(command: KubernetesCommand, context: &mut Context) -> Outcome {
 }
 
 async fn sync(arguments: SyncArguments, context: &mut Context) -> Outcome {
-    let options = Options {
+    let common = CommonOptions {
         source: arguments.source,
         replica: sources::replica_name(),
         namespaces: arguments.namespaces.into_iter().collect(),
         team_namespaces: arguments.team_namespaces.into_iter().collect(),
-        selector: arguments.selector.unwrap_or_default(),
-        is_opt_in: arguments.annotated,
         stale_after: arguments.stale_after,
     };
+    let selector = arguments.selector.unwrap_or_default();
+    let options = Options { common, selector, is_opt_in: arguments.annotated };
     let kubernetes = quorate_kubernetes::connect(&options).await.map_err(Failure::usage)?;
-    sources::sync(&options.source, context, async |client, reporter| {
+    sources::sync(&options.common.source, context, async |client, reporter| {
         quorate_kubernetes::run(client, &kubernetes, &options, reporter).await
     })
     .await

@@ -14,8 +14,8 @@ use quorate::{AclEntry, Client};
 use quorate_backup::Silent;
 use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Instance, Mode};
-use quorate_kubernetes::Options;
 use quorate_kubernetes::objects::{Endpoint, Event, Kubernetes, ObjectName, Port, Service, Slice};
+use quorate_kubernetes::{CommonOptions, Options};
 use quorate_runtime::tasks::TaskGuard;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
@@ -106,7 +106,14 @@ fn failures(count: usize) -> Vec<Event> {
 }
 
 fn options(source: &str) -> Options {
-    Options { source: source.into(), stale_after: Duration::from_secs(3600), ..Options::default() }
+    options_with(source, |_| {})
+}
+
+fn options_with(source: &str, change: impl FnOnce(&mut CommonOptions)) -> Options {
+    let stale_after = Duration::from_secs(3600);
+    let mut common = CommonOptions { source: source.into(), stale_after, ..CommonOptions::default() };
+    change(&mut common);
+    Options { common, ..Options::default() }
 }
 
 struct Fixture {
@@ -234,7 +241,7 @@ async fn only_a_complete_list_deletes_and_only_the_sources_own_instances() {
     let west = Api::with([service("web", &[]), slice("web", [pod(9)])]);
     let namespaces = ["shop".into(), "pay".into()].into();
     let _syncers = [
-        fixture.sync(&east, Options { namespaces, ..options("east") }).await,
+        fixture.sync(&east, options_with("east", |common| common.namespaces = namespaces)).await,
         fixture.sync(&west, options("west")).await,
     ];
     fixture.expect("web", "p1:passing p2:passing p9:passing").await;
@@ -275,7 +282,8 @@ async fn a_new_syncer_removes_what_is_gone_or_no_longer_selected() {
     fixture.expect("web", "p4:passing").await;
     drop(second);
 
-    let _third = fixture.sync(&api, Options { namespaces: ["pay".into()].into(), ..options("east") }).await;
+    let _third =
+        fixture.sync(&api, options_with("east", |common| common.namespaces = ["pay".into()].into())).await;
     fixture.expect("web", "").await;
 }
 
@@ -344,8 +352,9 @@ async fn a_source_without_a_syncer_is_the_last_resort_until_it_returns_or_is_rem
     let fixture = Fixture::start().await;
     let api =
         Api::with([service("web", &[]), slice("web", [pod(1), Endpoint { ready: Some(false), ..pod(2) }])]);
-    let syncer =
-        fixture.sync(&api, Options { stale_after: Duration::from_millis(1), ..options("east") }).await;
+    let syncer = fixture
+        .sync(&api, options_with("east", |common| common.stale_after = Duration::from_millis(1)))
+        .await;
     fixture.expect("web", "p1:passing p2:critical").await;
     eventually(async || fixture.record().await.stale_after_ms, 1).await;
     fixture.add_vm().await;

@@ -112,7 +112,8 @@ impl Watch {
         let keeps = move |event: &Event| {
             ready(!matches!(event, Event::Listed) || std::mem::replace(&mut is_other_listed, true))
         };
-        let cluster = identify(self.client.clone(), self.scope.clone(), self.options.namespaces.clone());
+        let cluster =
+            identify(self.client.clone(), self.scope.clone(), self.options.common.namespaces.clone());
         stream::once(cluster).chain(stream::select(services, slices).try_filter(keeps)).boxed()
     }
 

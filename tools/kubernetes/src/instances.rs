@@ -118,7 +118,7 @@ pub(crate) fn add_endpoints<'a>(
             if id.as_ref().is_some_and(|id| !extent.includes(id)) {
                 continue;
             }
-            let mut instance = instance(&options.source, endpoint, template.clone(), has_ready);
+            let mut instance = instance(&options.common.source, endpoint, template.clone(), has_ready);
             if !extent.includes(&instance.id) {
                 continue;
             }

@@ -17,8 +17,7 @@ pub mod objects;
 mod source;
 mod view;
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+pub use quorate_sources::Options as CommonOptions;
 
 #[cfg(feature = "api-server")]
 pub use self::api_server::connect;
@@ -27,20 +26,12 @@ pub use self::source::run;
 /// What to sync, and under which name.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// The source's name, which all its replicas share.
-    pub source: String,
-    /// The name of this replica, for operators.
-    pub replica: String,
-    /// The namespaces to watch; empty for all.
-    pub namespaces: BTreeSet<String>,
-    /// The namespaces that may join the services of the team with their name, although they are new to the source.
-    pub team_namespaces: BTreeSet<String>,
+    /// The settings that all kinds of sources have.
+    pub common: CommonOptions,
     /// A label selector for Services; empty for all.
     pub selector: String,
     /// Whether a Service must opt in with its annotation.
     pub is_opt_in: bool,
-    /// How long the source may lack a syncer before it is stale.
-    pub stale_after: Duration,
 }
 
 /// Fails, because this build has no client for Kubernetes.

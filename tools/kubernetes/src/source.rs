@@ -20,14 +20,7 @@ pub async fn run(
     options: &Options,
     report: &dyn Report,
 ) -> Error {
-    let common = quorate_sources::Options {
-        source: options.source.clone(),
-        replica: options.replica.clone(),
-        namespaces: options.namespaces.clone(),
-        team_namespaces: options.team_namespaces.clone(),
-        stale_after: options.stale_after,
-    };
-    quorate_sources::run(client, &Pods { kubernetes, options }, &common, report).await
+    quorate_sources::run(client, &Pods { kubernetes, options }, &options.common, report).await
 }
 
 struct Pods<'a> {
@@ -71,7 +64,7 @@ impl Source for Pods<'_> {
     }
 
     fn explain_binding(&self) -> String {
-        let source = &self.options.source;
+        let source = &self.options.common.source;
         format!(
             "the source {source} is bound to another Kubernetes cluster: give this one its own --source, or if it \
              replaces the other or all --namespaces have changed, run `quorate kubernetes rebind {source}`"

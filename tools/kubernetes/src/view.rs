@@ -40,7 +40,7 @@ impl View {
         slice: Option<Slice>,
         options: &Options,
     ) -> (BTreeSet<ServiceName>, Extent) {
-        let new = slice.map(|slice| IndexedSlice::new(&options.source, slice));
+        let new = slice.map(|slice| IndexedSlice::new(&options.common.source, slice));
         let old = self.slices.get(&name);
         let owner = |indexed: &IndexedSlice| ObjectName {
             namespace: name.namespace.clone(),
@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn writing_only_what_changed_gives_traffic_to_the_same_pods_as_kube_proxy() {
-        let options = Options { source: "east".into(), ..Options::default() };
+        let mut options = Options::default();
+        options.common.source = "east".into();
         let object = |name: &str| ObjectName { namespace: "shop".into(), name: name.into() };
         for seed in 0..1000 {
             let mut random = fastrand::Rng::with_seed(seed);
@@ -263,7 +264,8 @@ mod tests {
 
     #[test]
     fn a_service_has_no_pods_while_it_is_an_external_name() {
-        let options = Options { source: "east".into(), ..Options::default() };
+        let mut options = Options::default();
+        options.common.source = "east".into();
         let web = || ObjectName { namespace: "shop".into(), name: "web".into() };
         let mut view = View::default();
         let endpoints = vec![Endpoint { address: "10.0.0.1".into(), ..Endpoint::default() }];
