@@ -38,7 +38,7 @@ struct Schedule {
 }
 
 /// Runs read index rounds on demand until the result is dropped.
-pub(crate) fn spawn(reads: &Arc<Reads>, pair: &FollowerQuorum) -> Vec<TaskGuard> {
+pub(crate) fn spawn(reads: &Arc<Reads>, follower_quorum: &FollowerQuorum) -> Vec<TaskGuard> {
     let schedule = Schedule {
         in_flight: 0,
         last_began: Instant::now(),
@@ -46,7 +46,7 @@ pub(crate) fn spawn(reads: &Arc<Reads>, pair: &FollowerQuorum) -> Vec<TaskGuard>
         read_only_since: None,
     };
     let schedule = Arc::new(Mutex::new(schedule));
-    let task = || run(reads.clone(), pair.clone(), schedule.clone());
+    let task = || run(reads.clone(), follower_quorum.clone(), schedule.clone());
     (0..ROUNDS_MAX).map(|_| TaskGuard::spawn("read barrier", task())).collect()
 }
 
@@ -72,8 +72,8 @@ async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<Reader> {
     }
 }
 
-async fn run(reads: Arc<Reads>, pair: FollowerQuorum, schedule: Arc<Mutex<Schedule>>) {
-    let FollowerQuorum { peers, elector, proposals, .. } = &pair;
+async fn run(reads: Arc<Reads>, follower_quorum: FollowerQuorum, schedule: Arc<Mutex<Schedule>>) {
+    let FollowerQuorum { peers, elector, proposals, .. } = &follower_quorum;
     let mut leadership = reads.node.leadership.clone();
     let mut confirmation = LeadershipCheck::new(peers.clone(), elector.clone(), proposals.clone());
     loop {
@@ -83,7 +83,7 @@ async fn run(reads: Arc<Reads>, pair: FollowerQuorum, schedule: Arc<Mutex<Schedu
             // The vote is read again for each attempt, because it must be younger than all of `waiting`.
             let vote = match leader {
                 Some(leader) if waiting.iter().all(|reader| reader.purpose == Purpose::Read) => {
-                    pair.completing_vote(leader).await
+                    follower_quorum.completing_vote(leader).await
                 }
                 _ => None,
             };

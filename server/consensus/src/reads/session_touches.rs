@@ -34,7 +34,7 @@ enum CheckedBy {
 pub(crate) struct Touches {
     pub peers: Arc<Peers>,
     pub reads: Arc<Reads>,
-    pub pair: FollowerQuorum,
+    pub follower_quorum: FollowerQuorum,
     pub receiver: Arc<dyn SessionTouches>,
 }
 
@@ -64,7 +64,7 @@ impl Touches {
                     tokio::time::timeout(timeout, self.touch_on_leader(&sessions, leader.0, None)).await;
                 touched.map_err(|_| unavailable("no quorum responded in time; retry"))?
             }
-            Some(leader) => match self.pair.vote_for_own_check(leader).await {
+            Some(leader) => match self.follower_quorum.vote_for_own_check(leader).await {
                 Some(vote) => self.forward_and_confirm(leader, vote, sessions, timeout).await,
                 None => self.forward(leader, sessions, timeout).await,
             },
@@ -78,7 +78,7 @@ impl Touches {
         sessions: Vec<(SessionId, AttachEpoch)>,
         timeout: Duration,
     ) -> Result<TouchResponse, Error> {
-        let request = (PeerRequest::Touch(sessions), self.pair.completing_vote(leader).await);
+        let request = (PeerRequest::Touch(sessions), self.follower_quorum.completing_vote(leader).await);
         match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
             PeerResponse::Touch(touched) => Ok(touched),
             other => Err(unavailable(format!("unexpected response {other:?}"))),
@@ -93,7 +93,7 @@ impl Touches {
         sessions: Vec<(SessionId, AttachEpoch)>,
         timeout: Duration,
     ) -> Result<TouchResponse, Error> {
-        let confirmations = self.pair.ask_voters(leader, vote);
+        let confirmations = self.follower_quorum.ask_voters(leader, vote);
         let request = (PeerRequest::Touch(sessions), (Some(vote), CheckedBy::Follower));
         match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
             // The leader's voters count, because this member may not have the latest membership yet.
@@ -122,8 +122,11 @@ impl Touches {
         };
         let withheld = self.receiver.touch(sessions);
         // The claim is read afterwards, so that its index covers any expiry that has made the leader skip a session.
-        let claim =
-            self.pair.claim(vote).await.ok_or_else(|| unavailable("the vote is not this leader's"))?;
+        let claim = self
+            .follower_quorum
+            .claim(vote)
+            .await
+            .ok_or_else(|| unavailable("the vote is not this leader's"))?;
         Ok(PeerResponse::UnconfirmedTouch(TouchResponse { index: claim.index, withheld }, claim.voters.0))
     }
 
@@ -143,7 +146,7 @@ impl Touches {
             return Ok(TouchResponse::default());
         }
         // A newer leader starts its timers when it is elected, so there must have been none when the heartbeats arrived.
-        let index = match self.pair.read_index(sender, vote).await {
+        let index = match self.follower_quorum.read_index(sender, vote).await {
             Some(index) => index,
             None => self.reads.index().await?,
         };

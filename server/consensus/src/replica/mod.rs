@@ -67,7 +67,7 @@ struct Parts {
     clock: Arc<ClusterClock>,
     reads: Arc<Reads>,
     touches: Touches,
-    pair: FollowerQuorum,
+    follower_quorum: FollowerQuorum,
     serving: ServingState,
     membership: Membership,
     snapshots: Arc<Snapshots>,

@@ -112,10 +112,12 @@ impl PeerService {
             {
                 return Err(rejected(format_args!("member {} is not the leader", parts.node.member)));
             }
-            PeerRequest::ReadIndex => match parts.pair.read_index(from, extension.read().flatten()).await {
-                Some(index) => PeerResponse::ReadIndex(index),
-                None => PeerResponse::ReadIndex(parts.reads.index().await.map_err(rejected)?),
-            },
+            PeerRequest::ReadIndex => {
+                match parts.follower_quorum.read_index(from, extension.read().flatten()).await {
+                    Some(index) => PeerResponse::ReadIndex(index),
+                    None => PeerResponse::ReadIndex(parts.reads.index().await.map_err(rejected)?),
+                }
+            }
             PeerRequest::LogEnd => {
                 PeerResponse::ReadIndex(confirm_log_end(&parts.node, &parts.reads).await.map_err(rejected)?)
             }

@@ -124,7 +124,7 @@ impl Wiring {
         let handoff = Arc::new(Handoff::new(workers.clone()));
         let (queue, queued) = proposal_queue(local.tenants(), handoff.clone());
         let proposals = Arc::new(Proposals::new(queue));
-        let pair = FollowerQuorum {
+        let follower_quorum = FollowerQuorum {
             peers: peers.clone(),
             elector: elector.clone(),
             proposals: proposals.clone(),
@@ -158,10 +158,10 @@ impl Wiring {
             touches: Touches {
                 peers: peers.clone(),
                 reads: reads.clone(),
-                pair: pair.clone(),
+                follower_quorum: follower_quorum.clone(),
                 receiver: self.touches,
             },
-            pair,
+            follower_quorum,
             routes: Routes::default(),
             serving: ServingState::default(),
             identity: Arc::new(started.identity),
@@ -220,7 +220,7 @@ fn spawn_tasks(parts: &Parts, inputs: TaskInputs) -> Vec<TaskGuard> {
         environment: inputs.environment,
         metrics: inputs.metrics,
     };
-    let rounds = rounds::spawn(reads, &parts.pair);
+    let rounds = rounds::spawn(reads, &parts.follower_quorum);
     let catch_up = build_catch_up(parts, inputs.repair_wait, inputs.may_resume);
     let repair = repair::run(catch_up, build_verifier(parts), raft.entries_lost.clone());
     let freshness = serving::run(
