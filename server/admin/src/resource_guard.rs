@@ -23,11 +23,9 @@ use tokio::time::sleep;
 
 /// How often free disk space and memory are checked on an idle member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often free disk space and memory are checked while log entries are being applied. The interval is
+/// How often free disk space and memory are checked while the log grows quickly. The interval is
 /// short because writes can use up the remaining space within a second.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Fewer bytes of log since the last check cannot have used up a reserve. A check costs more than a small write.
-const BUSY_BYTES: u64 = 64 << 10;
 /// Minimum time between this member's attempts to transfer leadership. It is short, because the leader rejects
 /// writes meanwhile, and a transfer goes only to a member with more resources.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,11 +59,11 @@ async fn measure_resources(
     let mut before = Capacity::Sufficient;
     let [free_gauge, reserve_gauge] = &coordinator.metrics().gauges.disk;
     let (mut peak, mut was_measured) = (Peak::default(), true);
-    let logged_bytes = || coordinator.replica().logged_bytes();
+    let mut growth = coordinator.replica().log_growth();
     let mut applied = coordinator.local().progress();
     loop {
         applied.mark_unchanged();
-        let checked_bytes = logged_bytes();
+        growth.mark_unchanged();
         let live = coordinator.local().summary().record_bytes;
         let budget = coordinator.replica().disk_budget();
         let (reserve, disk, memory, used) = blocking_io(move || {
@@ -120,14 +118,14 @@ async fn measure_resources(
         before = capacity;
         let ticker = coordinator.replica().ticker();
         let busy = async {
-            loop {
-                applied.changed().await.ok()?;
-                ticker.next(BUSY_POLL_INTERVAL).await;
-                // During a shortage, one small deletion can end it.
-                if capacity != Capacity::Sufficient || logged_bytes().abs_diff(checked_bytes) >= BUSY_BYTES {
-                    return Some(());
-                }
-            }
+            // A check costs more than a small write. But during a shortage, one small deletion can end it.
+            let changed = if capacity == Capacity::Sufficient {
+                growth.changed().await
+            } else {
+                applied.changed().await
+            };
+            ticker.next(BUSY_POLL_INTERVAL).await;
+            changed.ok()
         };
         tokio::select! {
             () = ticker.next(POLL_INTERVAL) => {}

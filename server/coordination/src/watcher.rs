@@ -1,7 +1,7 @@
 //! Watches for callers without a session, such as a gRPC stream.
 
 use quorate_core::access::acl::Identity;
-use quorate_core::error::Error;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::watches::WatcherId;
@@ -23,7 +23,7 @@ impl Watcher {
         let backlog = coordinator.backlog().for_client(coordinator.authorizer().payer_of(&identities));
         let (sender, reader) = client_outbox(Some(overflows), backlog);
         let id = coordinator.local().add_watcher(sender, identities);
-        coordinator.local().report_denials(id);
+        coordinator.local().report_denials(id, ErrorKind::NoAuth);
         Watcher { coordinator: coordinator.clone(), id, reader }
     }
 

@@ -46,9 +46,10 @@ use crate::Writes;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long such a write may take to reach the leader's log. The margin allows for clocks of different rates.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(28);
-/// How often the member checks whether pending writes must be proposed again. It checks less often once
-/// nothing has been applied for a while.
+/// How often the member checks whether pending writes must be proposed again, once it suspects a loss.
 const RESEND_TICK: Duration = Duration::from_millis(100);
+/// How often it looks for stalled writes otherwise.
+const QUIET_TICK: Duration = Duration::from_secs(1);
 
 impl Writes {
     /// Executes a write without a session.
@@ -88,11 +89,7 @@ impl Writes {
             throttle.check(&quotas, command).err()?
         };
         // A denial is left to the leader, because this member may not have applied a new right yet.
-        if error.kind != ErrorKind::Overloaded {
-            return None;
-        }
-        self.authorizer.audit_rejected_write(&command.operation, &command.identities, &error);
-        Some(error)
+        (error.kind == ErrorKind::Overloaded).then_some(error)
     }
 
     /// Returns whether an earlier attempt of a call has taken effect. Its retry must get that response.
@@ -212,6 +209,7 @@ impl Writes {
             if let Some(error) = self.throttled(&command)
                 && !Box::pin(self.is_repeated(&command.origin)).await?
             {
+                self.authorizer.audit_rejected_write(&command.operation, &command.identities, &error);
                 return Ok(WriteReply { zxid: self.view.last_zxid(), result: Err(error) });
             }
             command.encoded()
@@ -333,26 +331,30 @@ impl Writes {
     pub async fn run_resends(&self) {
         let mut leadership = self.replica.leadership();
         let mut lost = self.replica.lost();
-        let mut applied = self.local.progress();
-        let mut resends = Resends::new(*leadership.borrow_and_update(), Instant::now());
+        let mut resends = Resends::new(*leadership.borrow_and_update());
         loop {
             let stall = self.replica.timing().of_quorum().stall();
-            let is_quiet = resends.is_quiet(stall, Instant::now());
+            let tick =
+                if resends.is_quiet() { self.replica.ticker().next(QUIET_TICK) } else { sleep(RESEND_TICK) };
+            // Each later write of the session finds the same gap, and one resend serves them all.
+            let gap = async {
+                self.local.next_gap().await;
+                sleep(RESEND_TICK).await;
+            };
             let event = tokio::select! {
                 changed = leadership.changed() => match changed {
                     Ok(()) => Event::Leadership(*leadership.borrow_and_update()),
                     Err(_) => return,
                 },
                 Ok(()) = lost.changed() => Event::StreamBroken,
-                _ = applied.changed(), if is_quiet => Event::Tick,
-                () = sleep(if is_quiet { stall } else { RESEND_TICK }) => Event::Tick,
+                () = gap => Event::Tick,
+                () = tick => Event::Tick,
             };
             if let Some((command, took)) = self.local.take_slow_write() {
                 self.reads.slow.write(&self.replica, &command, took);
             }
-            let applied_index = applied.borrow_and_update().index;
             let observed = Observed {
-                applied_index,
+                applied_index: self.local.progress_now().index,
                 has_gap: self.local.gap_seen(),
                 is_waiting: !self.replica.has_commands_in_flight() && self.local.has_unapplied(),
                 stall,

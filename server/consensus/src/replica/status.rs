@@ -123,9 +123,9 @@ impl Replica {
         &self.parts.repairs
     }
 
-    /// Returns how many bytes this process has written to its log.
-    pub fn logged_bytes(&self) -> u64 {
-        self.parts.raft.log.stats().bytes_written
+    /// Returns a receiver that changes whenever this member's log has grown enough to affect its free space.
+    pub fn log_growth(&self) -> watch::Receiver<u64> {
+        self.parts.raft.log.growth()
     }
 
     /// Returns the budget of this member's disk. The caller keeps its measurement current.

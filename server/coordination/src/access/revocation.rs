@@ -20,8 +20,7 @@ use crate::Authorizer;
 
 /// How often the passwords and tokens of open streams and sessions are checked.
 const CREDENTIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between two checks for changed roles. It keeps their cost negligible under heavy
-/// write load.
+/// How long changes of roles are collected, so that a series of them does not recheck every stream for each.
 const ROLES_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The part of a caller's permissions that an open stream relies on, besides its credentials and connection.
@@ -135,17 +134,14 @@ impl Authorizer {
     /// credentials or watches are no longer valid. Runs until the member stops.
     pub async fn run_revocation(&self) {
         let notify = async {
-            let (mut applied, mut known) = (self.local.progress(), Arc::<Access>::default());
+            let mut access = self.local.access();
             loop {
-                let now = self.access();
-                if !Arc::ptr_eq(&known, &now) {
-                    known = now;
-                    self.access.changed.send_replace(());
-                    for () in self.local.recheck_watches() {
-                        tokio::task::yield_now().await;
-                    }
+                access.mark_unchanged();
+                self.access.changed.send_replace(());
+                for () in self.local.recheck_watches() {
+                    tokio::task::yield_now().await;
                 }
-                if applied.changed().await.is_err() {
+                if access.changed().await.is_err() {
                     return;
                 }
                 sleep(ROLES_INTERVAL).await;

@@ -39,7 +39,8 @@ impl Sessions {
         let (outbox, outbox_reader) =
             client_outbox(Some(&self.metrics.slow_clients_disconnected), backlog.clone());
         let watcher = self.local.add_watcher(outbox.clone(), connect.identities);
-        self.local.report_denials(watcher);
+        // As in an attached session, the client then reconnects, and only the denied watch fails.
+        self.local.report_denials(watcher, ErrorKind::Unavailable);
         let (inbox, requests) = inbox(backlog);
         let server = ReadOnlyLoop {
             sessions: self.clone(),

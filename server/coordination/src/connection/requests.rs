@@ -205,8 +205,8 @@ impl SessionLoop {
             )
             .await
             .map_err(|error| self.end(error))?;
-        if let Some(error) = self.early_rejection(&command)
-            && self.may_skip(number, acknowledged)
+        if self.may_skip(number, acknowledged)
+            && let Some(error) = self.early_rejection(&command)
         {
             while !self.sessions.local.reject_write(self.id, number, error.clone(), limits.session_writes) {
                 self.progress.notified().await;
@@ -228,7 +228,7 @@ impl SessionLoop {
         if self.sessions.writes.propose_for_session(command).await { Ok(()) } else { Err(Detached) }
     }
 
-    /// Returns why a write should stay out of the log.
+    /// Returns why a write should stay out of the log, and audits a throttled one.
     fn early_rejection(&self, command: &Command) -> Option<Error> {
         // Other clients wait for disk space, because they would not repeat a release.
         if self.kind == SessionKind::WithClaims
@@ -236,7 +236,10 @@ impl SessionLoop {
         {
             return Some(Error::new(ErrorKind::Overloaded, why));
         }
-        self.sessions.writes.throttled(command)
+        let writes = &self.sessions.writes;
+        let error = writes.throttled(command)?;
+        writes.authorizer.audit_rejected_write(&command.operation, &command.identities, &error);
+        Some(error)
     }
 
     /// Returns whether the next [`Operation::SkipWrites`] can include this write.

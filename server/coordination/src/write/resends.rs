@@ -45,26 +45,19 @@ pub(super) struct Resends {
     /// The last known leader. An election without a result does not change it.
     leadership: Leadership,
     applied_index: u64,
-    applied_at: Instant,
     stalled_since: Option<Instant>,
     /// The times at which calls may have been lost, oldest first, each with the ticket that follows those calls.
     losses: VecDeque<(Instant, u64)>,
 }
 
 impl Resends {
-    pub(super) fn new(leadership: Leadership, now: Instant) -> Resends {
-        Resends {
-            leadership,
-            applied_index: 0,
-            applied_at: now,
-            stalled_since: None,
-            losses: VecDeque::new(),
-        }
+    pub(super) fn new(leadership: Leadership) -> Resends {
+        Resends { leadership, applied_index: 0, stalled_since: None, losses: VecDeque::new() }
     }
 
-    /// Returns whether the member is idle and no timeout runs, so that ticks may be rare.
-    pub(super) fn is_quiet(&self, stall: Duration, now: Instant) -> bool {
-        now - self.applied_at > stall && self.losses.is_empty() && self.stalled_since.is_none()
+    /// Returns whether no timeout runs, so that ticks may be rare.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.losses.is_empty() && self.stalled_since.is_none()
     }
 
     /// Handles an event. `next_ticket` returns a ticket above those of all calls so far.
@@ -99,7 +92,6 @@ impl Resends {
     fn has_stalled(&mut self, Observed { applied_index, is_waiting, stall, now, .. }: Observed) -> bool {
         if applied_index != self.applied_index {
             self.applied_index = applied_index;
-            self.applied_at = now;
             self.stalled_since = None;
         }
         // Commands in flight are slow, not lost, and an idle period is no stall. A needless resend adds load, and turns
@@ -130,7 +122,7 @@ mod tests {
     /// Returns a function that steps a machine with a timeout of 10 s. A step's ticket is its second.
     fn machine(is_waiting: bool) -> impl FnMut(u64, Event, u64) -> Actions {
         let start = Instant::now();
-        let mut resends = Resends::new(term(1), start);
+        let mut resends = Resends::new(term(1));
         move |second, event, applied_index| {
             let now = start + Duration::from_secs(second);
             let observed =

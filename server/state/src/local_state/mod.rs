@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::tenants::Tenants;
 use quorate_core::error::{Error, ErrorKind};
@@ -115,6 +116,8 @@ pub struct LocalState {
     node_changes: WeakTable<Arc<str>, Notify>,
     progress: watch::Sender<Progress>,
     tenants: watch::Sender<Arc<Tenants>>,
+    access: watch::Sender<Arc<Access>>,
+    gap: Notify,
     pending_wakes: Notify,
     wake_queue: WakeQueue,
     /// Ensures that only one task at a time recomputes the digest, the hash of the whole state.
@@ -187,6 +190,7 @@ impl LocalState {
             observer: None,
             writer: Executor::default(),
             published: Mutex::new(Published::new(&state, applied_index)),
+            access: watch::Sender::new(state.access().clone()),
             state: Opaque::new(RwLock::new(state)),
             attached_count: inner.attached_count.clone(),
             load: inner.load.clone(),
@@ -196,6 +200,7 @@ impl LocalState {
             node_changes: WeakTable::default(),
             progress: watch::Sender::new(progress),
             tenants: watch::Sender::new(tenants),
+            gap: Notify::new(),
             pending_wakes: Notify::new(),
             wake_queue: WakeQueue::default(),
             digest_scan: Semaphore::new(1),
@@ -266,7 +271,8 @@ impl LocalState {
         self
     }
 
-    /// Subscribes to changes of the applied index and zxid.
+    /// Subscribes to changes of the applied index and zxid. A permanent task should wait for something rarer: waking
+    /// its thread on every member adds about a tenth to the cost of a single write.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
@@ -276,9 +282,17 @@ impl LocalState {
         self.tenants.subscribe()
     }
 
-    /// Propagates any change to the quotas in `state`: updates the watch limits, and notifies the subscribers
-    /// of [`LocalState::tenants`]. A tenant is a path that has a quota.
-    fn sync_tenants(&self, state: &State, inner: &mut Inner) {
+    /// Subscribes to changes of the roles and the access policy.
+    pub fn access(&self) -> watch::Receiver<Arc<Access>> {
+        self.access.subscribe()
+    }
+
+    /// Notifies the subscribers of [`LocalState::access`] and [`LocalState::tenants`] of any change in `state`, and
+    /// updates the tenants' watch limits.
+    fn publish_rules(&self, state: &State, inner: &mut Inner) {
+        if !Arc::ptr_eq(state.access(), &self.access.borrow()) {
+            self.access.send_replace(state.access().clone());
+        }
         if !Arc::ptr_eq(state.tenants(), &self.tenants.borrow()) {
             let tenants = state.tenants().clone();
             inner.watches.limit(&tenants);
@@ -373,7 +387,10 @@ impl LocalState {
                 self.run_deferred_reads(&state, &mut inner, session);
             }
         }
-        self.sync_tenants(&state, &mut inner);
+        self.publish_rules(&state, &mut inner);
+        if inner.gap_seen {
+            self.gap.notify_one();
+        }
         let progress = self.finish_entry(&state, index);
         let (wakes, has_pending_wakes) = (std::mem::take(&mut inner.wakes), !inner.pending_wakes.is_empty());
         drop((inner, state));
@@ -401,7 +418,7 @@ impl LocalState {
         let replaced = std::mem::replace(&mut *state, installed);
         inner.owners.reload(&state);
         inner.hand_overs = HandOvers::since(&state);
-        self.sync_tenants(&state, &mut inner);
+        self.publish_rules(&state, &mut inner);
         if let Some(observer) = &self.observer {
             observer.loaded(&state);
         }

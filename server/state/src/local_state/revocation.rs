@@ -26,9 +26,10 @@ const RECHECK_BATCH: usize = 256;
 pub(super) type Withheld = FxHashMap<(WatcherId, WatchId), Arc<str>>;
 
 impl LocalState {
-    /// Makes a watcher without a session fail with `NoAuth` when one of its watches lacks access.
-    pub fn report_denials(&self, watcher: WatcherId) {
-        self.lock().report_denials_as(watcher, ErrorKind::NoAuth);
+    /// Makes a watcher without an attached session reject a watch that lacks access, and end with `kind` when a watch
+    /// loses it.
+    pub fn report_denials(&self, watcher: WatcherId, kind: ErrorKind) {
+        self.lock().report_denials_as(watcher, kind);
     }
 
     /// Makes a session's connection reject a watch that lacks access, and end when a watch loses it.

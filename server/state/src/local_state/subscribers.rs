@@ -232,6 +232,11 @@ impl LocalState {
         self.lock().gap_seen
     }
 
+    /// Waits for an entry after which [`LocalState::gap_seen`] is true. Only one task may wait.
+    pub async fn next_gap(&self) {
+        self.gap.notified().await;
+    }
+
     /// Fails the pending requests to open or resume a session, so that their clients reconnect. Requests that
     /// can safely be proposed again are kept. Each request has an increasing ticket number, and only those
     /// below `ticket` are failed.

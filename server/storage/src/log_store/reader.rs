@@ -71,6 +71,11 @@ impl LogReader {
         }
     }
 
+    /// Returns a receiver that changes after every 64 KiB that are written.
+    pub fn growth(&self) -> watch::Receiver<u64> {
+        self.view.lock().growth.subscribe()
+    }
+
     /// Returns the last entry that this member knows to be committed.
     pub fn known_committed(&self) -> Option<LogId> {
         let view = self.view.lock();

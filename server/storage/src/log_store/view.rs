@@ -25,6 +25,9 @@ use crate::types::{Entry, EntryPayload, LogId};
 /// Estimated memory in bytes of a cached entry, excluding its payload.
 const ENTRY_OVERHEAD: usize = 64;
 
+/// Fewer bytes of log cannot use up a reserve of disk space or memory.
+const GROWTH_STEP: u64 = 64 << 10;
+
 /// The log as readers see it. No slow operation may run while it is locked.
 #[derive(Default)]
 pub struct View {
@@ -45,6 +48,8 @@ pub struct View {
     pub unreadable_from: watch::Sender<Option<u64>>,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
+    /// Changes whenever `bytes_written` passes a multiple of [`GROWTH_STEP`].
+    pub growth: watch::Sender<u64>,
     /// When the writer began the batch that it is working on.
     pub writing: Option<Instant>,
     /// How long the latest batches took to write and sync.
@@ -132,6 +137,13 @@ impl View {
                 self.drop_one(VecDeque::pop_front);
             }
         }
+    }
+
+    /// Counts the bytes of a batch that is on disk.
+    pub fn count_written(&mut self, bytes: u64) {
+        self.bytes_written += bytes;
+        let steps = self.bytes_written / GROWTH_STEP;
+        self.growth.send_if_modified(|known| std::mem::replace(known, steps) != steps);
     }
 
     /// Records that the entries up to `index` have been written.

@@ -238,7 +238,7 @@ impl Writer {
         if let Some(since) = view.writing.filter(|_| !self.batch.is_empty()) {
             view.sync_times.record(since..Instant::now());
         }
-        view.bytes_written += self.batch.length() as u64;
+        view.count_written(self.batch.length() as u64);
         view.trim();
         Ok(())
     }
