@@ -16,6 +16,8 @@ pub(super) const ITEM_WORK: usize = 8 << 10;
 pub(super) const CONDITION_WORK: usize = 64;
 /// The work that a thread that serves clients does by itself.
 const SHORT_WORK: i64 = 4 << 20;
+/// The work of a plain filter on a large catalog, which must not wait behind expensive filters.
+const ORDINARY_WORK: i64 = 256 << 20;
 const WORK_MAX: i64 = 8 << 30;
 
 /// The work that is left for one response.
@@ -39,7 +41,7 @@ impl Budget {
 
     /// Calls `evaluate`, and again on a thread of its own if it turns out to take long.
     pub async fn run<T>(&self, mut evaluate: impl FnMut() -> T) -> Result<T, Failure> {
-        // Filters take turns, so that they leave threads for other long work, such as building rings.
+        // Expensive filters take turns, so that they leave threads for other long work, such as building rings.
         static TURN: Semaphore = Semaphore::const_new(1);
         let mut attempt = |work| {
             self.0.store(work, Ordering::Relaxed);
@@ -47,6 +49,9 @@ impl Budget {
             (!self.is_exhausted()).then_some(result)
         };
         if let Some(result) = attempt(SHORT_WORK) {
+            return Ok(result);
+        }
+        if let Some(result) = long_work(|| attempt(ORDINARY_WORK)).await {
             return Ok(result);
         }
         let _turn = TURN.acquire().await;
