@@ -1,5 +1,6 @@
 """Backups to a store that works, fails, misbehaves or is slow."""
 
+import json
 import os
 import re
 import sys
@@ -71,6 +72,18 @@ def test_an_outage_of_the_store_loses_no_entry(cli, store_port, stack, work):
         assert backup.wait(TIMEOUT) == 0
     cli.run("delete", "/meanwhile")
     assert restores("/meanwhile")
+
+
+def test_a_stopped_job_withdraws_its_claim(cli, bucket, stack, work):
+    def named_job():
+        return json.loads(bucket("/production/quorate/writer.json"))
+
+    job = spawn(stack, [*cli.command, "backup", "run", "--every=200ms", "--to", LOCATION], work / "backup.log")
+    eventually(lambda: cli("cluster", "status").get("backups"))
+    assert named_job()["process"] == job.pid
+    job.terminate()
+    assert job.wait(TIMEOUT) == 0
+    assert named_job() is None
 
 
 class Bucket:

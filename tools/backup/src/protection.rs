@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use crate::Result;
+use crate::encryption::Label;
 use crate::store::{Store, StoredObject};
 
 /// How the files of an encrypted backup are protected.
@@ -30,8 +31,10 @@ impl Protection {
         let mut protection = Protection::default();
         for file in snapshots.iter().chain(segments.iter().step_by(step)) {
             let is_latest = file == base || file.object.last() > base.object.last();
-            match store.label(file).await? {
-                None => protection.has_plaintext = true,
+            let start = store.start(file).await?;
+            match Label::parse(&start) {
+                // An object in cold storage shows neither a label nor plaintext.
+                None => protection.has_plaintext |= !start.is_empty(),
                 Some(label) if is_latest => _ = protection.latest_keys.insert(label.key_ends()),
                 Some(label) => _ = protection.earlier_keys.insert(label.key_ends()),
             }

@@ -7,7 +7,7 @@ use crate::store::{Store, StoredObject};
 use crate::{Error, Result};
 
 /// The sizes of the files that this job has stored, or has found at its start.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Inventory {
     /// All snapshots, and the segments after the newest.
     sizes: BTreeMap<Object, u64>,

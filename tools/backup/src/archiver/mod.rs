@@ -113,6 +113,7 @@ pub struct Archiver<'a> {
     /// Whether this process has deleted expired backup files (see `--keep`) at least once.
     has_pruned: bool,
     download: Option<SnapshotDownload<'a>>,
+    pruning: Option<Pruning<'a>>,
 }
 
 /// Why [`Archiver::follow`] returned.
@@ -146,6 +147,8 @@ struct Coverage {
 
 /// A snapshot download in progress.
 type SnapshotDownload<'a> = LocalBoxFuture<'a, Result<StoredObject>>;
+/// The search for the oldest snapshot that must be kept.
+type Pruning<'a> = LocalBoxFuture<'a, Result<Option<Object>>>;
 
 /// Statistics of the last snapshot, which determine when the next one is due.
 struct LastSnapshot {
@@ -213,6 +216,7 @@ impl<'a> Archiver<'a> {
             is_repairing: false,
             has_pruned: false,
             download: None,
+            pruning: None,
             next: newest.and(last).map(|last| last + 1),
             options,
             store: Rc::new(store),
@@ -268,6 +272,9 @@ impl<'a> Archiver<'a> {
         };
         let stored = self.store_pending().await;
         ended.and(stored)?;
+        if let Ok(Err(failure)) = timeout(self.cluster.timeout(), self.writer.release(&self.store)).await {
+            self.report.warn(&format!("another job may take this one for still running: {failure}"));
+        }
         let Some(Coverage { time_ms, zxid }) = self.restorable() else { return Ok(()) };
         // An unreachable store must not keep the job from stopping.
         if !self.options.once
@@ -292,8 +299,11 @@ impl<'a> Archiver<'a> {
         self.store.record_unique_id(&status.unique_id).await?;
         // Prune before the first write, so that a shorter --keep frees a full disk. That needs a recent snapshot,
         // because an old one may have been damaged since it was taken.
-        if !self.has_pruned && self.options.keep.is_some_and(|keep| self.snapshot.age() < keep) {
-            self.prune().await?;
+        if !self.has_pruned
+            && self.options.keep.is_some_and(|keep| self.snapshot.age() < keep)
+            && let Some(pruning) = self.begin_pruning()
+        {
+            self.finish_pruning(pruning.await?).await?;
         }
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
         let mut client = self.cluster.member_client(&member);
@@ -309,7 +319,8 @@ impl<'a> Archiver<'a> {
             }
             // With --once, finish as soon as the target index has been received. Waiting for another entry
             // could take up to a minute on an idle cluster.
-            if self.options.once && self.download.is_none() && self.next > Some(self.target_index) {
+            let is_busy = self.download.is_some() || self.pruning.is_some();
+            if self.options.once && !is_busy && self.next > Some(self.target_index) {
                 self.reported = None;
                 self.flush_and_report().await?;
                 if self.needs_snapshot {
@@ -325,6 +336,10 @@ impl<'a> Archiver<'a> {
                 Some(taken) = OptionFuture::from(self.download.as_mut()) => {
                     self.download = None;
                     self.finish_snapshot(taken?).await?;
+                }
+                Some(oldest) = OptionFuture::from(self.pruning.as_mut()) => {
+                    self.pruning = None;
+                    self.finish_pruning(oldest?).await?;
                 }
                 failure = &mut stale => return self.interrupted(&member, failure).await,
                 part = next_part(&mut parts) => match part {
@@ -512,14 +527,24 @@ impl<'a> Archiver<'a> {
         self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid }));
         (self.on_event)(Event::Snapshot { time_ms, zxid, bytes })?;
         self.flush_and_report().await?;
-        self.prune().await
+        self.pruning = self.begin_pruning();
+        Ok(())
     }
 
-    /// Deletes the backup files that are not needed to restore any point within the `--keep` period. Does
-    /// nothing without `--keep`.
-    async fn prune(&mut self) -> Result {
-        let Some(keep) = self.options.keep else { return Ok(()) };
-        let (files, bytes) = snapshots::prune(&self.store, keep, &self.inventory, self.report).await?;
+    /// Returns a future that finds the oldest snapshot that the `--keep` period needs, or `None` without `--keep`. It
+    /// downloads that snapshot to verify it, so the log must keep streaming meanwhile.
+    fn begin_pruning(&self) -> Option<Pruning<'a>> {
+        let keep = self.options.keep?;
+        let (store, inventory, report) = (self.store.clone(), self.inventory.clone(), self.report);
+        Some(Box::pin(async move { snapshots::oldest_needed(&store, keep, &inventory, report).await }))
+    }
+
+    /// Deletes the backup files from before the `oldest` snapshot that is needed.
+    async fn finish_pruning(&mut self, oldest: Option<Object>) -> Result {
+        let (files, bytes) = match oldest {
+            Some(oldest) => snapshots::delete_before(&self.store, &oldest).await?,
+            None => (0, 0),
+        };
         self.has_pruned = true;
         if files == 0 {
             return Ok(());

@@ -102,23 +102,24 @@ async fn last_intact<'a>(
     Ok(snapshots.first())
 }
 
-/// Deletes the backup files that are not needed to restore any time within the retention period `keep`.
-/// Returns the number of deleted files and their total size in bytes.
-pub async fn prune(
+/// Returns the last intact snapshot before the retention period `keep`, from which all times within it can be restored.
+pub async fn oldest_needed(
     store: &Store,
     keep: Duration,
     inventory: &Inventory,
     report: &dyn Report,
-) -> Result<(usize, u64)> {
+) -> Result<Option<Object>> {
     let stored = store.list().await?;
     let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
-    // Keep the last intact snapshot before the retention window, and everything after it. Snapshots sort first.
+    // Snapshots sort first.
     let last = stored.iter().rposition(|file| file.object.is_snapshot() && file.object.time_ms() <= oldest);
     let expired = &stored[..last.map_or(0, |last| last + 1)];
-    let Some(StoredObject { object: needed, .. }) = last_intact(store, expired, inventory, report).await?
-    else {
-        return Ok((0, 0));
-    };
+    Ok(last_intact(store, expired, inventory, report).await?.map(|snapshot| snapshot.object.clone()))
+}
+
+/// Deletes the files that the snapshot `needed` replaces. Returns their number and their total size in bytes.
+pub async fn delete_before(store: &Store, needed: &Object) -> Result<(usize, u64)> {
+    let stored = store.list().await?;
     let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
         true => stored.object.last() < needed.last(),
         false => stored.object.last() <= needed.last(),

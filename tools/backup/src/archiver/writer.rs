@@ -2,7 +2,8 @@
 //!
 //! A job names itself in `writer.json` at its first report, and reads that file at each later one. If it finds a job
 //! that started after it, it names itself again. If it finds one that started before it, that job must still be running,
-//! so this one stops. A job that has died rewrites nothing, so no timeout is needed to replace it.
+//! so this one stops. A job that has died rewrites nothing, so no timeout is needed to replace it. A job that is stopped
+//! removes its name, so that its successor may be started first.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,8 +44,7 @@ impl Writer {
         }
         if self.has_claimed {
             // A missing or damaged file is written again.
-            let named = store.read(NAME).await?.and_then(|text| serde_json::from_slice::<Job>(&text).ok());
-            match named {
+            match named_job(store).await? {
                 Some(job) if job == self.job => return Ok(()),
                 Some(job) if job < self.job => return Err(conflict(store, &job)),
                 Some(_) | None => {}
@@ -54,6 +54,18 @@ impl Writer {
         self.has_claimed = true;
         Ok(())
     }
+
+    /// Withdraws the claim.
+    pub async fn release(&self, store: &Store) -> Result {
+        if self.has_claimed && named_job(store).await?.as_ref() == Some(&self.job) {
+            store.overwrite(NAME, b"null").await?;
+        }
+        Ok(())
+    }
+}
+
+async fn named_job(store: &Store) -> Result<Option<Job>> {
+    Ok(store.read(NAME).await?.and_then(|text| serde_json::from_slice(&text).ok()))
 }
 
 fn conflict(store: &Store, other: &Job) -> Error {

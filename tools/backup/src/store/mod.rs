@@ -164,15 +164,19 @@ impl Store {
     }
 
     pub(crate) async fn label(&self, file: &StoredObject) -> Result<Option<Label>> {
+        Ok(Label::parse(&self.start(file).await?))
+    }
+
+    /// Returns the first bytes of a file, which hold its label, or none if it cannot be read.
+    pub(crate) async fn start(&self, file: &StoredObject) -> Result<Vec<u8>> {
         let name = file.object.name();
-        let start = match &self.backend {
+        Ok(match &self.backend {
             // S3 rejects any range of an empty object.
             _ if file.bytes == 0 => Vec::new(),
             Backend::Directory(directory) => directory.read_start(&name, Label::BYTES_MAX),
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => bucket.read_start(&name, Label::BYTES_MAX.min(file.bytes)).await?,
-        };
-        Ok(Label::parse(&start))
+        })
     }
 
     /// Fails if another job has encrypted the backup, to which this one would add plaintext.
