@@ -7,6 +7,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use crate::api::{Call, ZnodesClient};
+use crate::arguments::Format;
 use crate::context::Context;
 use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
 use crate::failure::Outcome;
@@ -116,6 +117,13 @@ fn change(event: v1::WatchEvent, context: &Context, decoding: &Decoding) -> Chan
     let stat = event.stat.map(Stat::from).unwrap_or_default();
     let v1::EventValue { data, not_kept, .. } = event.value.unwrap_or_default();
     let data = data.as_deref();
+    let (decoded, preview) = if context.output.format == Format::Json {
+        (decoding.json(data), String::new())
+    } else if not_kept {
+        (None, "(not kept)".into())
+    } else {
+        (None, decoding.preview(data.unwrap_or_default(), 200))
+    };
     ChangeJson {
         event: name,
         path: context.api.chroot.to_client_path(event.path),
@@ -124,9 +132,9 @@ fn change(event: v1::WatchEvent, context: &Context, decoding: &Decoding) -> Chan
         time_ms: (stat.mzxid == zxid).then_some(stat.mtime.0),
         data: DataJson::new(data),
         data_not_kept: not_kept,
-        decoded: decoding.json(data).filter(|_| context.output.format == crate::arguments::Format::Json),
+        decoded,
         stat: (&stat).into(),
-        preview: if not_kept { "(not kept)".into() } else { decoding.preview(data.unwrap_or_default(), 200) },
+        preview,
     }
 }
 

@@ -39,7 +39,8 @@ struct Condition {
 
 /// A node's data, which is decoded only if the stored bytes do not decide.
 pub struct Value<'a> {
-    stored: &'a [u8],
+    /// `None` if the node has no data, which contains not even the empty text.
+    stored: Option<&'a [u8]>,
     decoded: OnceCell<Result<Decoded<'a>, Error>>,
     is_field_requested: Cell<bool>,
 }
@@ -86,7 +87,7 @@ impl Condition {
 }
 
 impl<'a> Value<'a> {
-    pub fn new(stored: &'a [u8]) -> Value<'a> {
+    pub fn new(stored: Option<&'a [u8]>) -> Value<'a> {
         Value { stored, decoded: OnceCell::new(), is_field_requested: Cell::new(false) }
     }
 
@@ -96,7 +97,10 @@ impl<'a> Value<'a> {
     }
 
     fn decoded(&self) -> Option<&Decoded<'a>> {
-        self.decoded.get_or_init(|| quorate_decode::value(self.stored, BYTES_MAX)).as_ref().ok()
+        self.decoded
+            .get_or_init(|| quorate_decode::value(self.stored.unwrap_or_default(), BYTES_MAX))
+            .as_ref()
+            .ok()
     }
 
     /// Returns what the conditions could not search, if they needed the value decoded.
@@ -112,14 +116,15 @@ impl<'a> Value<'a> {
 
     /// Tests the stored bytes, the decompressed ones, Latin-1 text, and JSON in both forms in which commands print it.
     fn has(&self, test: &dyn Fn(&str) -> bool) -> bool {
-        if test(&String::from_utf8_lossy(self.stored)) {
+        let Some(stored) = self.stored else { return false };
+        if test(&String::from_utf8_lossy(stored)) {
             return true;
         }
         let Some(decoded @ Decoded { payload, content, .. }) = self.decoded() else { return false };
         if decoded.latin1().is_some_and(|text| test(&text)) {
             return true;
         }
-        if **payload != *self.stored && test(&String::from_utf8_lossy(payload)) {
+        if **payload != *stored && test(&String::from_utf8_lossy(payload)) {
             return true;
         }
         let Content::Json(json) = content else { return false };

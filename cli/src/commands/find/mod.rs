@@ -48,7 +48,7 @@ pub struct FindArguments {
     /// The data was set within this time.
     #[arg(long, value_name = "AGE", value_parser = parse_duration)]
     newer: Option<Duration>,
-    /// The node is of this kind. Only an admin can tell containers and TTL nodes from persistent ones.
+    /// The node is of this kind. Only an admin can distinguish containers and TTL nodes from persistent ones.
     #[arg(long)]
     kind: Option<Kind>,
     /// The node is an ephemeral node of this session.
@@ -195,7 +195,7 @@ impl<'a> Search<'a> {
         if !self.arguments.matches_metadata(&node, self.now_ms) {
             return Ok(());
         }
-        let value = Value::new(node.data.unwrap_or_default());
+        let value = Value::new(node.data);
         let is_match = self.arguments.content.matches(last_name(node.path), &value);
         let field = self.arguments.field.as_ref().filter(|_| is_match).and_then(|name| value.field(name));
         if !is_match || self.arguments.field.is_some() && field.is_none() {

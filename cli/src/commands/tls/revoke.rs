@@ -67,12 +67,11 @@ pub fn run(arguments: RevokeArguments, output: &Output) -> Outcome {
     std::fs::write(&partial, &list)?;
     std::fs::File::open(&partial)?.sync_all()?;
     std::fs::rename(&partial, &path)?;
-    warn_of_successors(
-        &arguments.dir,
-        &[&arguments.certificates[..], &predecessors].concat(),
-        &list,
-        output,
-    )?;
+    // The list is in place, so a script must go on to distribute it.
+    let revoked = [&arguments.certificates[..], &predecessors].concat();
+    if let Err(failure) = warn_of_successors(&arguments.dir, &revoked, &list, output) {
+        output.warn(&format!("cannot check whether a revoked certificate has been renewed: {failure}"));
+    }
     let document = RevokedJson { list: path, revoked: arguments.certificates, predecessors };
     output.show(&document, |style| {
         let list = ("revocation list", Cell::text(document.list.to_string_lossy()));
