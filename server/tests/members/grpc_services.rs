@@ -203,8 +203,12 @@ async fn a_bootstrapping_member_reports_that_it_is_waiting() {
         rejection.message().contains("waiting for member 2")
     })
     .await;
-    let health = HealthClient::new(channel).check(HealthCheckRequest::default()).await.expect("a response");
-    assert_eq!(health.into_inner().status(), ServingStatus::NotServing);
+    let mut health = HealthClient::new(channel);
+    let whole = health.check(HealthCheckRequest::default()).await.expect("a response");
+    assert_eq!(whole.into_inner().status(), ServingStatus::NotServing);
+    // NOT_FOUND would be final for a library.
+    let later = health.check(HealthCheckRequest { service: "quorate.v1.Znodes".into() }).await;
+    assert_eq!(later.expect_err("the service has not started").code(), Code::Unavailable);
     assert!(member.four_letter_word("srvr").contains("not currently serving"));
 }
 
