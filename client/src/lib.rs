@@ -85,6 +85,9 @@ pub use quorate_core::watches::change::{EventKind, Value};
 pub use quorate_proto::convert::error_from_status;
 /// The generated gRPC clients and messages, for calls without a session. [`ClientBuilder::channel`]
 /// connects them.
+///
+/// Unlike the rest of this crate, messages can gain fields in any release. End their struct literals with
+/// `..Default::default()`.
 pub use quorate_proto::v1 as proto;
 
 /// The former name of [`Rejection`].

@@ -293,7 +293,7 @@ pub(super) enum Connections {
 #[derive(Debug)]
 pub(super) struct Targets {
     connections: Connections,
-    /// Whether an unreachable instance can be told from one that returns errors.
+    /// Whether an unreachable instance can be distinguished from one that returns errors.
     pub(super) sees_connections: bool,
     changed: Arc<Notify>,
     freed: Arc<Notify>,

@@ -1,7 +1,7 @@
 //! Converts protobuf to JSON without a schema. The keys are field numbers, and a repeated field is an array.
 //!
-//! The wire format does not tell a string from a message, nor a signed number or a float from an unsigned one. So
-//! numbers are shown as unsigned, and the rest is a guess.
+//! The wire format does not distinguish a string from a message, nor a signed number or a float from an unsigned
+//! one. So numbers are shown as unsigned, and the rest is a guess.
 
 use std::collections::BTreeMap;
 

@@ -76,7 +76,7 @@ impl CertificateMetrics {
         CertificateMetrics {
             ends: metrics.add(IntGauge::new(
                 "quorate_certificate_end_timestamp_seconds",
-                "Expiry time of this member's certificate.",
+                "Expiry time of this member's certificate, or of its issuer if that is sooner.",
             )),
             begins: metrics.add(IntGauge::new(
                 "quorate_certificate_start_timestamp_seconds",

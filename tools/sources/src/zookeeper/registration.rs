@@ -14,7 +14,7 @@ use quorate_core::registry::{Health, Instance};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// The limits on copied metadata leave room for the entries that the syncer and the leader add.
+/// The limits on copied metadata reserve the entries that the syncer and the leader add.
 const ENTRIES_MAX: usize = USER_ENTRIES_MAX - 2;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - 2048;
 
