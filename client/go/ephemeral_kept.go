@@ -80,7 +80,8 @@ func (k *KeptNode) Close() error {
 
 func (k *KeptNode) run(c *Client, node *pb.Create) error {
 	ctx := k.task.ctx
-	predecessorGoneAt := time.Now().Add(c.session.TTL() + 2*recreateDelay)
+	// A dead client's session lasts somewhat longer than its TTL.
+	predecessorGoneAt := time.Now().Add(c.session.TTL()*6/5 + 2*recreateDelay)
 	for phase := failure.Requesting; ; {
 		err := k.exclusively(ctx, func() error {
 			node.Data = k.data

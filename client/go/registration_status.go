@@ -52,11 +52,15 @@ func (r *Registration) Drain(ctx context.Context) error {
 		return err
 	}
 	claim := r.claim.Load()
+	hasSeenDrain := false
 	for r.shards.count > 0 {
 		state := claim.State()
-		// A notice from before the drain could still be followed by a grant.
-		isDraining := state.Notice.Adjustments != nil && state.Notice.Adjustments.DrainWindowMs != nil
-		if state.IsOver() || isDraining && len(state.Notice.Shards) == 0 {
+		// A notice from before the drain could still be followed by a grant. A later one lacks the drain if an operator
+		// has replaced it with maintenance.
+		if state.Notice.Adjustments != nil && state.Notice.Adjustments.DrainWindowMs != nil {
+			hasSeenDrain = true
+		}
+		if state.IsOver() || hasSeenDrain && len(state.Notice.Shards) == 0 {
 			break
 		}
 		select {

@@ -1,8 +1,11 @@
 //! Carries an operator's decisions over to the registration that a process makes after its lease has ended.
 //!
 //! The registration's node is gone by then. The change log has its recent changes, and the process brings the older ones.
-//! As in the SDK, each such registration has a second ephemeral node: an expiry deletes both at once, and a
-//! deregistration only the instance's.
+//! As in the SDK, each such registration has a second ephemeral node, its marker, which shows how the registration ended:
+//!
+//! - An expiry deletes both nodes at once, in the order of their paths, so the marker goes last.
+//! - A deregistration deletes only the instance's node.
+//! - The release of a claim deletes the marker first. Nothing is carried over then, because the process has started afresh.
 
 use quorate_core::error::Error;
 use quorate_core::id::SessionId;
@@ -103,17 +106,18 @@ pub(crate) fn previous_record(
     // The node's last record is in its last change, or in the one before its deletion.
     let history = view.with_state(|state| Vec::from_iter(state.registry_history(&path).take(2)));
     if let Some(deletion) = history.first().filter(|change| change.kind == ChangeKind::Deleted) {
-        let has_outlasted = |marker: String| {
-            writer.directory.stat(&marker).is_some()
-                || view
-                    .with_state(|state| state.registry_history(&marker).next())
-                    .is_some_and(|expiry| expiry.position.zxid > deletion.position.zxid)
-        };
         let owner = deletion.stat.ephemeral_owner;
-        if has_outlasted(marker_path(service, owner, instance))
-            || has_outlasted(claimed_marker_path(service, owner, instance))
-        {
-            return Err(removed(service, &instance.id));
+        for marker in [marker_path(service, owner, instance), claimed_marker_path(service, owner, instance)] {
+            // The marker may be deleted at any moment, so its history is read second.
+            let exists = writer.directory.stat(&marker).is_some();
+            let last = view.with_state(|state| state.registry_history(&marker).next());
+            if exists || last.as_ref().is_some_and(|last| last.position.zxid > deletion.position.zxid) {
+                return Err(removed(service, &instance.id));
+            }
+            if last.is_some_and(|last| last.kind == ChangeKind::Deleted && last.position < deletion.position)
+            {
+                return Ok(None);
+            }
         }
     }
     let previous = history.iter().find(|change| change.kind != ChangeKind::Deleted).and_then(record);

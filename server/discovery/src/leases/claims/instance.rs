@@ -199,10 +199,11 @@ impl Keeper {
         Ok(false)
     }
 
-    /// Returns the instance's node and its marker, which one transaction has created.
+    /// Returns the instance's marker and its node, which one transaction has created. Deleting them in this order
+    /// [records](crate::resumption) that the process has closed the registration.
     fn instance_nodes(&self, registration: &Registration) -> Vec<Node> {
         let with_marker =
-            |node: &Node| [node.clone(), Node { path: registration.marker.clone(), token: node.token }];
+            |node: &Node| [Node { path: registration.marker.clone(), token: node.token }, node.clone()];
         self.node.iter().flat_map(with_marker).collect()
     }
 

@@ -33,6 +33,8 @@ final class Registrar {
   private volatile boolean isRegistered;
   private boolean isLeaving;
   private boolean isDraining;
+  /** Whether a notice has shown that drain. An operator may replace it with maintenance afterwards. */
+  private boolean hasSeenDrain;
 
   Registrar(Session session, Task task, ServiceName name, Instance instance, HeldShards shards) {
     ClaimTable.checkSize(instance);
@@ -89,7 +91,8 @@ final class Registrar {
 
   private void checkDrained() {
     // A notice from before the drain may lack a grant that is still on its way.
-    boolean hasNoShards = latest.getAdjustments().hasDrainWindowMs() && latest.getShardsCount() == 0;
+    hasSeenDrain |= isDraining && latest.getAdjustments().hasDrainWindowMs();
+    boolean hasNoShards = hasSeenDrain && latest.getShardsCount() == 0;
     // An outage takes the shards too, and must not keep the process from stopping.
     if (isDraining && (hasNoShards || attempt == null || session.remaining().isZero())) {
       drained.fire(null);
@@ -156,12 +159,12 @@ final class Registrar {
       isRegistered = !notice.getDeregistered();
       shards.update(notice, () -> session.claims.update(this));
       task.succeeded();
-      // The first notice's warning is advice on the instance's settings, and not a fault.
-      if (isFirst && warning != null) {
+      // Advice on the instance's settings is not a fault, and each notice repeats it.
+      boolean isAdvice = warning != null && warning.kind() == Kind.BAD_ARGUMENTS;
+      if (isAdvice && isFirst) {
         Log.later(Level.WARNING, notice.getError().getDetail(), null);
-      } else {
-        task.warn(warning);
       }
+      task.warn(isAdvice ? null : warning);
       checkDrained();
     }
 

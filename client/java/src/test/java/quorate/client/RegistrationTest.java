@@ -9,7 +9,9 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
@@ -101,6 +103,44 @@ class RegistrationTest extends ClusterFixture {
     eventually(() -> first.shards().size() == 4 && second.shards().size() == 4);
     first.drain(Duration.ofMinutes(5));
     eventually(() -> second.shards().size() == 8);
+  }
+
+  @Test
+  void aDrainEndsAlthoughMaintenanceReplacesIt() throws Exception {
+    var unloading = new CompletableFuture<Shard>();
+    var saved = new CompletableFuture<Void>();
+    var first = client.register("web", instance("a", 1), 1, new ShardListener() {
+      @Override
+      public void unload(Shard shard) {
+        unloading.complete(shard);
+        saved.join();
+      }
+    });
+    eventually(() -> first.shards().size() == 1);
+    client.register("web", instance("b", 2), 1, STATELESS);
+    first.drain(Duration.ofMinutes(5));
+    unloading.get();
+    quorate("service", "maintenance", name + "/web", "a");
+    saved.complete(null);
+    first.drained().get(30, TimeUnit.SECONDS);
+  }
+
+  @Test
+  void aClosedInstanceReturnsWithoutItsDrain() {
+    var instance = instance("a", 1).toBuilder().setGeneration(7).build();
+    try (var registration = client.register("web", instance)) {
+      registration.drain(Duration.ofMinutes(5));
+    }
+    client.register("web", instance);
+    assertEquals(List.of(new Owner("a", "127.0.0.1:1")), client.follow("web").instances());
+  }
+
+  @Test
+  void adviceOnAHostNameIsNoFault() throws Exception {
+    var registration = client.register("web", instance("a", 1).toBuilder().setAddress("localhost").build());
+    registration.drain(Duration.ofMinutes(5));
+    registration.drained().get();
+    assertEquals(Optional.empty(), registration.fault());
   }
 
   @Test
