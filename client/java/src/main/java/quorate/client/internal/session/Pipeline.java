@@ -30,6 +30,8 @@ import quorate.client.v1.Request;
 final class Pipeline {
   static final int WINDOW_REQUESTS = 1024;
   static final int WINDOW_BYTES = 4 << 20;
+  /** A frame ends at this size. The member acts only on whole frames, and its replies show that a slow link works. */
+  static final int FRAME_BYTES = 256 << 10;
 
   private final Random random;
   private final Consumer<QuorateException> onRetry;
@@ -74,19 +76,24 @@ final class Pipeline {
     return inFlight.isEmpty() ? SessionState.NEVER : inFlight.values().iterator().next().sentAt;
   }
 
+  boolean isSendingBulk() {
+    return bytesInFlight > FRAME_BYTES;
+  }
+
   /** Returns when {@link #advance} has work. */
   long nextDeadline() {
     return Math.min(firstTimeout(), delayed.isEmpty() ? SessionState.NEVER : delayed.peek().retryAt);
   }
 
-  /** Moves as many requests into {@code frame} as the window allows. */
+  /** Moves as many requests into {@code frame} as its size and the window allow. */
   void fill(ClientFrame.Builder frame, boolean isReadOnly, long now) {
     // A read-only stream has not fenced its predecessor, whose writes could take effect after the read.
     if (isReadOnly && lastWrite > acknowledged) {
       return;
     }
     var operations = queued.iterator();
-    while (operations.hasNext() && inFlight.size() < WINDOW_REQUESTS && bytesInFlight < WINDOW_BYTES) {
+    long bytesMax = Math.min(WINDOW_BYTES, bytesInFlight + FRAME_BYTES);
+    while (operations.hasNext() && inFlight.size() < WINDOW_REQUESTS && bytesInFlight < bytesMax) {
       Operation operation = operations.next();
       if (!isReadOnly || !operation.isWrite) {
         operations.remove();

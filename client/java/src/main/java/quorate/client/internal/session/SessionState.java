@@ -29,6 +29,8 @@ final class SessionState {
   private static final long VALIDITY_MAX = Duration.ofSeconds(30).toNanos();
   private static final long LATE = Duration.ofMillis(400).toNanos();
   private static final long STALLED = Duration.ofSeconds(10).toNanos();
+  /** A heartbeat can wait behind a large value, which a new stream would only have to send again. */
+  private static final long STALLED_BEHIND_BULK = Duration.ofSeconds(60).toNanos();
 
   enum Phase { DETACHED, CONNECTING, ATTACHED, READ_ONLY }
 
@@ -213,7 +215,7 @@ final class SessionState {
 
   /** Returns when to give the stream up, even if its member is healthy. */
   long stalledAt() {
-    return Math.max(heartbeatSentAt, receivedAt) + STALLED;
+    return Math.max(heartbeatSentAt, receivedAt) + (pipeline.isSendingBulk() ? STALLED_BEHIND_BULK : STALLED);
   }
 
   /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */

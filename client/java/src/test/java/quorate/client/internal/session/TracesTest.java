@@ -3,6 +3,7 @@ package quorate.client.internal.session;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 
+import com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -74,6 +75,18 @@ class TracesTest {
     IntStream.range(0, 2000).forEach(index -> player.run("write w" + index, "claim c" + index));
     player.run("frame", "release lock");
     assertEquals("lock,token=7,release", player.step("frame"));
+  }
+
+  @Test
+  void largeWritesGetFramesOfTheirOwnAndMoreTime() {
+    var player = new Player();
+    player.run("connected 1 0");
+    var set = SetData.newBuilder().setPath("/large").setData(ByteString.copyFrom(new byte[1 << 20]));
+    player.state.pipeline.add(new Operation(Request.newBuilder().setSetData(set)));
+    player.state.pipeline.add(new Operation(Request.newBuilder().setSetData(set)));
+    assertEquals(1, player.state.nextFrame(0).getRequestsCount());
+    player.run("at 2500", "frame");
+    assertEquals(62_500 * MILLI, player.state.stalledAt());
   }
 
   private static final class Player {
