@@ -3,7 +3,7 @@
 
 from support.tools import ROOT
 
-PAGE = ROOT / "docs/develop/mesh.md"
+PAGE = ROOT / "docs/develop/policies.md"
 
 
 def read_table() -> dict[str, dict[str, str]]:

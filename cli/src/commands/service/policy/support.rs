@@ -1,8 +1,8 @@
 //! Finds the settings of a service's policy that Envoy, gRPC, DNS or Linkerd clients ignore. The Rust SDK
 //! applies all settings.
 //!
-//! Only settings that differ from the default are reported. docs/develop/mesh.md describes in detail which client
-//! supports which setting.
+//! Only settings that differ from the default are reported. docs/develop/policies.md describes which client supports
+//! which setting.
 
 use std::collections::BTreeMap;
 
