@@ -139,12 +139,17 @@ impl<V: Variant> XdsStream<V> {
             tokio::select! {
                 biased;
                 request = self.requests.message() => match request? {
-                    Some(request) => self.handle_request(V::read(request))?,
+                    Some(request) => {
+                        self.handle_request(V::read(request))?;
+                        continue;
+                    }
                     None => return Ok(None),
                 },
                 () = self.cache.follower.changed(), if self.paused_until.is_none() => {}
                 () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
             }
+            // A change, or a round of the pacer, wakes all followers of a service at once.
+            self.cache.directory.fan_out().admit().await;
         }
     }
 

@@ -14,6 +14,7 @@
 
 mod addresses;
 mod aliases;
+pub mod fan_out;
 pub(crate) mod feed;
 pub mod followers;
 pub mod pacing;
@@ -53,6 +54,7 @@ pub use self::aliases::Found;
 
 use self::addresses::Addresses;
 use self::aliases::Aliases;
+use self::fan_out::FanOut;
 use self::followers::Followers;
 use self::pacing::Pacer;
 use self::readers::Readers;
@@ -82,6 +84,7 @@ struct Shared {
     inner: Mutex<Inner>,
     first_use: Notify,
     pacer: Pacer,
+    fan_out: FanOut,
 }
 
 #[derive(Debug)]
@@ -243,6 +246,11 @@ impl Directory {
         &self.shared.pacer
     }
 
+    /// Returns the queue in which followers wait to send an update.
+    pub fn fan_out(&self) -> &FanOut {
+        &self.shared.fan_out
+    }
+
     /// Returns the changes between two versions of a service. The result is cached, because subscribers
     /// usually compare the same pair.
     pub fn delta(&self, old: &Arc<Service>, new: &Arc<Service>) -> Arc<Delta> {
@@ -288,9 +296,14 @@ impl Directory {
         is_watching
     }
 
-    /// Runs the background task that keeps this member's in-memory copy of the service registry up to date.
-    /// The task stays idle until a service is registered or a client queries the registry.
+    /// Runs the directory's background work, until the future is dropped.
     pub(crate) async fn run(&self) {
+        tokio::join!(self.keep_current(), self.shared.fan_out.run());
+    }
+
+    /// Keeps this member's in-memory copy of the service registry up to date. It stays idle until a service is
+    /// registered or a client queries the registry.
+    async fn keep_current(&self) {
         loop {
             let signal = self.shared.inner.lock().registry_watch.as_ref().map(|watch| watch.reader.signal());
             match signal {

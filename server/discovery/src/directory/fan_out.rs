@@ -1,0 +1,107 @@
+//! Lets the followers of a change run a few at a time, so that other requests do not queue behind all of them.
+//!
+//! A worker runs its tasks in order, and a write needs it several times. A follower that waits here is not in the
+//! worker's queue. It also reads the service later, and so often gets several changes in one update.
+//!
+//! A semaphore would not do: a stream whose client stops reading is no longer polled, and would keep its permit.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot};
+
+/// The followers that run together on each worker thread. Smaller batches poll the sockets more often.
+const BATCH_FOLLOWERS: usize = 4;
+/// A batch has at least one in this many waiting followers, so that busy workers do not delay a long queue for long.
+const BATCH_DIVISOR: usize = 128;
+
+/// The followers that wait to send an update, in order of arrival. Each stream has at most one entry.
+#[derive(Debug, Default)]
+pub struct FanOut {
+    waiting: Mutex<VecDeque<oneshot::Sender<()>>>,
+    has_waiting: Notify,
+}
+
+impl FanOut {
+    /// Waits until a follower that has noticed a change may read the service and send its update.
+    pub async fn admit(&self) {
+        let (sender, admitted) = oneshot::channel();
+        self.waiting.lock().push_back(sender);
+        self.has_waiting.notify_one();
+        _ = admitted.await;
+    }
+
+    /// Admits one batch after another, until the future is dropped.
+    pub(super) async fn run(&self) {
+        let batch = BATCH_FOLLOWERS * Handle::current().metrics().num_workers();
+        loop {
+            self.has_waiting.notified().await;
+            while self.admit_batch(batch) {
+                // This returns once the worker has run its ready tasks and polled the sockets.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Admits the next batch, and returns whether any followers were waiting.
+    fn admit_batch(&self, usual: usize) -> bool {
+        let mut waiting = self.waiting.lock();
+        let count = usual.max(waiting.len() / BATCH_DIVISOR).min(waiting.len());
+        waiting.drain(..count).for_each(|follower| _ = follower.send(()));
+        count > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::FutureExt;
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    /// Returns a fan-out, and the set that has its task.
+    fn start() -> (Arc<FanOut>, JoinSet<()>) {
+        let fan_out = Arc::new(FanOut::default());
+        let shared = fan_out.clone();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async move { shared.run().await });
+        (fan_out, tasks)
+    }
+
+    #[tokio::test]
+    async fn another_task_does_not_wait_for_all_followers() {
+        const FOLLOWERS: usize = 1000;
+        let (fan_out, _task) = start();
+        let served = Arc::new(AtomicUsize::new(0));
+        let mut followers = JoinSet::new();
+        for _ in 0..FOLLOWERS {
+            let fan_out = fan_out.clone();
+            let served = served.clone();
+            followers.spawn(async move {
+                fan_out.admit().await;
+                served.fetch_add(1, Ordering::Relaxed);
+            });
+        }
+        followers.join_next().await;
+        let counter = served.clone();
+        let served_earlier = tokio::spawn(async move { counter.load(Ordering::Relaxed) });
+        assert!(served_earlier.await.expect("the task returns") < FOLLOWERS / 2);
+        followers.join_all().await;
+        assert_eq!(served.load(Ordering::Relaxed), FOLLOWERS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_followers_do_not_block_the_others() {
+        let (fan_out, _task) = start();
+        let mut stalled = Vec::from_iter((0..4 * BATCH_FOLLOWERS).map(|_| Box::pin(fan_out.admit())));
+        for follower in &mut stalled {
+            assert_eq!(follower.now_or_never(), None);
+        }
+        let admitted = tokio::time::timeout(std::time::Duration::from_secs(1), fan_out.admit());
+        assert!(admitted.await.is_ok());
+    }
+}
