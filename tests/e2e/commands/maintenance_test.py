@@ -23,6 +23,12 @@ def test_an_expired_instance_returns_in_maintenance(cluster, stack):
     def status(*arguments):
         return subprocess.run([*cluster.cli.command, "service", *arguments], check=False).returncode
 
+    def text(*arguments):
+        return subprocess.check_output([*cluster.cli.command, "service", *arguments], text=True)
+
+    def absent(*options):
+        return cluster.cli("service", "show", "web", *options).get("absent_in_maintenance")
+
     first = register()
     eventually(lambda: cluster.cli("service", "list")["services"] != [])
     first.kill()
@@ -34,8 +40,14 @@ def test_an_expired_instance_returns_in_maintenance(cluster, stack):
     assert not_found != 0
     assert status("maintenance", "web", "mistyped") == status("maintenance", "mistyped", "a") == not_found
     cluster.cli("service", "maintenance", "web", "a", "--reason=unknown")
+    assert "not registered" in text("resume", "web", "a")
+    cluster.cli("service", "maintenance", "web", "a", "--reason=unknown")
     cluster.cli("service", "maintenance", "web", "a", "--reason=disk")
+    assert absent() == [{"id": "a", "maintenance_reason": "disk"}]
+    assert text("show", "web").splitlines()[-1].split() == ["a", "disk"]
+    assert absent("--usable") is None
     register()
     eventually(instances, [("a", "maintenance", "disk")])
-    cluster.cli("service", "resume", "web", "a")
+    assert absent() is None
+    assert "serving again" in text("resume", "web", "a")
     assert instances()[0][1] == "passing"

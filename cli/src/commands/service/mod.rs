@@ -1,10 +1,11 @@
 //! `quorate service`: shows and changes services and their instances.
 //!
 //! - [`register`] registers an instance, with [`check_options`], and optionally runs its [`command`].
-//! - [`show`] prints the instances, and [`checks`] their health checks.
+//! - [`show`] prints the instances, including [`absent`] ones in maintenance, and [`checks`] their health checks.
 //! - [`watch`](mod@watch) prints changes, and [`policy`] manages the load balancing policy.
 //! - [`scale`] previews autoscaling, and [`demand`] reports waiting requests.
 
+mod absent;
 mod check_options;
 mod checks;
 mod cluster_label;
@@ -145,6 +146,11 @@ fn find_id(instances: &[v1::Instance], given: String) -> Outcome<String> {
 
 /// Like [`find_id`], but fetches the instances.
 async fn resolve_id(context: &mut Context, service: &ServiceName, given: String) -> Outcome<String> {
+    find_id(&list_instances(context, service).await?.unwrap_or_default(), given)
+}
+
+/// Returns a service's instances, or `None` if the caller may not list them.
+async fn list_instances(context: &mut Context, service: &ServiceName) -> Outcome<Option<Vec<v1::Instance>>> {
     let request = v1::DiscoverRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -154,13 +160,11 @@ async fn resolve_id(context: &mut Context, service: &ServiceName, given: String)
     let discover = async |client: &mut RegistryClient<Authorized>, request: v1::DiscoverRequest| {
         match client.discover(request).await {
             // A caller may be allowed to change an instance without listing the service.
-            Err(status) if status.code() == tonic::Code::PermissionDenied => {
-                Ok(tonic::Response::new(v1::DiscoverResponse::default()))
-            }
-            response => response,
+            Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(tonic::Response::new(None)),
+            response => Ok(response?.map(|response| Some(response.instances))),
         }
     };
-    find_id(&context.api.call(Call::Read, discover, &request).await?.instances, given)
+    context.api.call(Call::Read, discover, &request).await
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
@@ -267,7 +271,9 @@ async fn set_mode(
     drain_window_ms: u32,
     reason: Option<String>,
 ) -> Outcome {
-    let id = resolve_id(context, &service, id).await?;
+    let instances = list_instances(context, &service).await?;
+    let id = find_id(instances.as_deref().unwrap_or_default(), id)?;
+    let is_absent = instances.is_some_and(|instances| instances.iter().all(|instance| instance.id != id));
     let request = v1::SetModeRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -280,6 +286,7 @@ async fn set_mode(
     };
     let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::set_mode, &request).await?.zxid;
     let new_state = match mode {
+        v1::Mode::Serving if is_absent => "is no longer in maintenance, but is not registered",
         v1::Mode::Serving => "is serving again",
         v1::Mode::Draining => "is draining",
         v1::Mode::Maintenance => "is in maintenance",

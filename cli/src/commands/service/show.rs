@@ -9,6 +9,7 @@ use quorate_core::registry::{Alias, Instance, InstanceState, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
+use super::absent::{self, AbsentJson};
 use super::checks::CheckJson;
 use super::warnings::{of_imports, report};
 use super::{paint_status, parse_pair, parse_service};
@@ -50,6 +51,8 @@ struct ServiceJson {
     zxid: u64,
     panicking: bool,
     instances: Vec<InstanceJson>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    absent_in_maintenance: Vec<AbsentJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<v1::OwnershipWarning>,
 }
@@ -187,6 +190,7 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     let metadata = meta.into_iter().collect();
     let filter =
         v1::InstanceFilter { usable_only: usable, zone, version: String::new(), metadata, tags: tag };
+    let is_filtered = filter != v1::InstanceFilter::default();
     let mut response = discover(context, &service, Some(filter), from_zone.unwrap_or_default()).await?;
     response.warnings.extend(of_imports(&response));
     response.warnings.extend(super::reachability::warning(&response).filter(|_| shows_traffic));
@@ -207,13 +211,24 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     if instances.is_empty() {
         suggest_namespaces(context, &service).await;
     }
+    // An absent instance has nothing that a filter could match.
+    let absent_in_maintenance =
+        if is_filtered { Vec::new() } else { absent::in_maintenance(context, &service, &instances).await };
     let (version, zxid, panicking) = (response.version, response.zxid, response.panicking);
     let warnings = report(&context.output, response.warnings);
-    let document =
-        ServiceJson { service: service.to_string(), version, zxid, panicking, instances, warnings };
+    let document = ServiceJson {
+        service: service.to_string(),
+        version,
+        zxid,
+        panicking,
+        instances,
+        absent_in_maintenance,
+        warnings,
+    };
     context.output.show(&document, |style| {
+        let absent = absent::render(style, &document.absent_in_maintenance);
         if document.instances.is_empty() {
-            return style.dim(&format!("{} has no instances", document.service));
+            return style.dim(&format!("{} has no instances", document.service)) + &absent;
         }
         let mut text = table_of(&document.instances, shows_traffic).render(style);
         if document.panicking {
@@ -231,7 +246,7 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
                  suspended\n",
             );
         }
-        text
+        text + &absent
     })
 }
 
