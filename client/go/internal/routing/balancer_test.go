@@ -61,8 +61,8 @@ func TestUpdatesApplyTogetherInOrder(t *testing.T) {
 		&pb.WatchRoutingResponse{Version: 2, Removed: []string{"a"}, Put: []*Target{{Id: "c"}}},
 		&pb.WatchRoutingResponse{Version: 3, Removed: []string{"c"}})
 	equal(t, after.Version, 3)
-	equal(t, len(after.targets), 1)
-	equal(t, before.targets[0].Id+after.targets[0].Id, "ab")
+	equal(t, after.targets.count(), 1)
+	equal(t, before.callable()[0].Id+after.callable()[0].Id, "ab")
 }
 
 // startAt starts a call with a key that the instance owns.

@@ -73,8 +73,8 @@ func (t *Table) build(id placementID, base placement) placement {
 }
 
 func (t *Table) members(ring uint64) []member {
-	members := make([]member, 0, len(t.targets))
-	for _, target := range t.targets {
+	members := make([]member, 0, t.targets.count())
+	for target := range t.targets.all() {
 		for _, on := range target.Rings {
 			if on.Ring == ring {
 				key := cmp.Or(target.HashKey, target.Endpoint)

@@ -6,7 +6,6 @@ package routing
 
 import (
 	"slices"
-	"strings"
 
 	pb "quorate.invalid/quorate/quoratepb"
 )
@@ -23,8 +22,7 @@ type Table struct {
 	Version, Digest uint64
 	Plan            *pb.RoutingPlan
 
-	// targets is sorted by id.
-	targets    []*Target
+	targets    targetList
 	placements map[placementID]*lazyPlacement
 	// holders has an entry for each shard, with only an id and an endpoint. It is nil until it has been fetched.
 	holders []*Target
@@ -37,7 +35,7 @@ func (t *Table) IsComplete() bool { return t.Plan != nil && t.holders != nil }
 // Apply returns the table after some responses of Routing.Watch. It updates the rings once for all of them.
 func (t *Table) Apply(updates ...*pb.WatchRoutingResponse) *Table {
 	next := *t
-	next.targets = slices.Clone(t.targets)
+	next.targets = t.targets.fork()
 	for _, update := range updates {
 		next.merge(update)
 	}
@@ -52,19 +50,13 @@ func (t *Table) merge(update *pb.WatchRoutingResponse) {
 		t.Plan = update.Plan
 	}
 	if update.Snapshot {
-		t.targets = nil
+		t.targets = targetList{}
 	}
 	for _, id := range update.Removed {
-		if index, isKnown := t.find(id); isKnown {
-			t.targets = slices.Delete(t.targets, index, index+1)
-		}
+		t.targets.remove(id)
 	}
 	for _, target := range update.Put {
-		if index, isKnown := t.find(target.Id); isKnown {
-			t.targets[index] = target
-		} else {
-			t.targets = slices.Insert(t.targets, index, target)
-		}
+		t.targets.put(target)
 	}
 }
 
@@ -96,25 +88,19 @@ func (t *Table) Owner(hash uint64) *Target {
 		return t.holders[hash%uint64(len(t.holders))]
 	}
 	for id := range t.walk(placementID{ring: serviceRing}, hash) {
-		index, _ := t.find(id)
-		return t.targets[index]
+		return t.targets.get(id)
 	}
 	return nil
 }
 
-func (t *Table) find(id string) (index int, isKnown bool) {
-	return slices.BinarySearchFunc(t.targets, id, func(target *Target, id string) int {
-		return strings.Compare(target.Id, id)
-	})
-}
-
 // callable returns the targets that may get calls, sorted by id.
 func (t *Table) callable() []*Target {
+	targets := slices.Collect(t.targets.all())
 	// An instance that gets no other calls may still hold shards.
 	if len(t.holders) > 0 {
-		return t.targets
+		return targets
 	}
-	return slices.DeleteFunc(slices.Clone(t.targets), func(target *Target) bool {
+	return slices.DeleteFunc(targets, func(target *Target) bool {
 		return target.Group == 0 && len(target.Rings) == 0
 	})
 }
