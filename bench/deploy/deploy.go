@@ -85,10 +85,13 @@ func (r *run) measureDeploy(ctx context.Context) error {
 		return err
 	}
 
-	disconnect()
-	missed := d.replace(ctx, 1)
-	sleep(ctx, outage)
-	if err := r.measure(ctx, "reconnect", connect); err != nil {
+	var missed map[int]time.Time
+	interrupt := func() {
+		disconnect()
+		missed = d.replace(ctx, 1)
+		sleep(ctx, outage)
+	}
+	if err := r.measureAfter(ctx, "reconnect", interrupt, connect); err != nil {
 		return err
 	}
 	// This verifies that resuming has delivered the missed instance.

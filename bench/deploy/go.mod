@@ -1,4 +1,5 @@
-module quorate.invalid/deploy
+// The path is below the library's, so that the benchmark may import its internal test hooks.
+module quorate.invalid/quorate/bench/deploy
 
 go 1.26.0
 

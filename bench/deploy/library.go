@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"quorate.invalid/quorate"
+	"quorate.invalid/quorate/internal/testhook"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -66,23 +68,34 @@ func libraryConfig(members []member, options ...grpc.DialOption) quorate.Config 
 	return config
 }
 
-// followLibrary follows the service with a client of the Go library, as a caller's balancer does.
+// followLibrary follows the service with a client of the Go library. An update counts once the library has applied it,
+// and passes the table on as it would to a balancer. There is none, because it would connect to the made-up instances.
 func followLibrary(ctx context.Context, f *follower) error {
+	var mu sync.Mutex
+	var received []*pb.WatchRoutingResponse
 	observer := observeRoutes(func(update proto.Message) {
-		var content []byte
-		if f.isSampled {
-			// A message that was just decoded can be encoded.
-			content, _ = proto.Marshal(update)
-		}
-		f.record(content)
+		mu.Lock()
+		defer mu.Unlock()
+		received = append(received, update.(*pb.WatchRoutingResponse))
 	})
 	client, err := quorate.New(ctx, libraryConfig([]member{f.member}, grpc.WithContextDialer(f.dial), observer))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	followRoutes(client, f.service)
-	<-ctx.Done()
+	testhook.FollowTables(ctx, client, f.service, func(version uint64) {
+		mu.Lock()
+		defer mu.Unlock()
+		for len(received) > 0 && received[0].Version <= version {
+			var content []byte
+			if f.isSampled {
+				// A message that was just decoded can be encoded.
+				content, _ = proto.Marshal(received[0])
+			}
+			f.record(content)
+			received = slices.Delete(received, 0, 1)
+		}
+	})
 	return ctx.Err()
 }
 

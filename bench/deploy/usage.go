@@ -27,6 +27,15 @@ type usage struct {
 
 // measure records one phase. The function work returns the usage at the phase's end, and may fill in its latencies.
 func (r *run) measure(ctx context.Context, name string, work func(*phase) usage) error {
+	return r.measureAfter(ctx, name, func() {}, work)
+}
+
+// measureAfter is like measure, but calls prepare just before the phase, so that no garbage collection comes between.
+func (r *run) measureAfter(ctx context.Context, name string, prepare func(), work func(*phase) usage) error {
+	// All followers share one heap, whose collection would stall them together, unlike in processes of their own.
+	runtime.GC()
+	defer debug.SetGCPercent(debug.SetGCPercent(phaseGCPercent))
+	prepare()
 	if r.options.Perf != "" {
 		stop, err := r.startPerf(name)
 		if err != nil {
@@ -40,9 +49,6 @@ func (r *run) measure(ctx context.Context, name string, work func(*phase) usage)
 			return err
 		}
 	}
-	// All followers share one heap, whose collection would stall them together, unlike in processes of their own.
-	runtime.GC()
-	defer debug.SetGCPercent(debug.SetGCPercent(phaseGCPercent))
 	term := r.term(ctx)
 	p := phase{Name: name}
 	start := r.usage()

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/routing"
 	"quorate.invalid/quorate/internal/session"
 	"quorate.invalid/quorate/internal/testhook"
 	"quorate.invalid/quorate/internal/transport"
@@ -127,4 +128,9 @@ func (c *Client) serviceName(name string) serviceName {
 
 func init() {
 	testhook.Expire = func(ctx context.Context, client any) error { return client.(*Client).session.Expire(ctx) }
+	testhook.FollowTables = func(ctx context.Context, client any, service string, report func(uint64)) {
+		c := client.(*Client)
+		update := func(table *routing.Table) { report(table.Version) }
+		c.followTables(ctx, routesKey{name: c.serviceName(service)}, update, func(error) {})
+	}
 }
