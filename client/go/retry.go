@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -104,6 +105,7 @@ func follow[M any](
 		if err != nil {
 			return err
 		}
+		began := time.Now()
 		for err == nil {
 			if !handle(message) {
 				return nil
@@ -112,6 +114,9 @@ func follow[M any](
 		}
 		if failure.IsFinal(err, failure.Maintaining) {
 			return failure.From(err)
+		}
+		if time.Since(began) > time.Second {
+			delays = async.Backoff{}
 		}
 		async.Sleep(ctx, delays.Next())
 	}

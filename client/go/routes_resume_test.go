@@ -2,13 +2,16 @@ package quorate_test
 
 import (
 	"context"
+	"net"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
 	"quorate.invalid/quorate"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 // routingUpdates passes on the updates of routing tables that a client receives.
@@ -47,4 +50,87 @@ func TestRoutesResumeAtAnotherMember(t *testing.T) {
 	f.eventually("the caller has the new owner", func() bool {
 		return must(caller.Owner(f.ctx, "web", "key")).ID == "joining"
 	})
+}
+
+// stalledLink is a client's network. It reports each stream that the client tries to open.
+type stalledLink struct {
+	// Each connection takes an item from allowed.
+	allowed chan struct{}
+	conns   chan net.Conn
+	methods chan string
+}
+
+// connectFollower returns a client that follows a service, and whose next connection waits until the test allows it.
+func (f *fixture) connectFollower() (*quorate.Client, *stalledLink) {
+	link := &stalledLink{make(chan struct{}, 1), make(chan net.Conn, 16), make(chan string, 64)}
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		select {
+		case <-link.allowed:
+		case <-ctx.Done():
+		}
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		link.conns <- conn
+		return conn, err
+	}
+	report := func(
+		ctx context.Context, stream *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
+		options ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		link.methods <- method
+		return open(ctx, stream, conn, method, options...)
+	}
+	f.register(f.client, "first")
+	link.allowed <- struct{}{}
+	client := f.connect(quorate.Config{
+		Endpoints: []string{setting("TEST_MEMBERS")}, TTL: 40 * time.Second, HealthTimeout: time.Minute,
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithStreamInterceptor(report)},
+	})
+	must(client.Owner(f.ctx, "web", "key"))
+	for len(link.methods) > 0 {
+		<-link.methods
+	}
+	return client, link
+}
+
+func TestRoutesResumeBeforeWhatIsUnused(t *testing.T) {
+	f := setUp(t)
+	client, link := f.connectFollower()
+	receive(f, link.conns).Close()
+	f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
+	// This gives the other streams time to begin too early.
+	time.Sleep(200 * time.Millisecond)
+	f.equal(len(link.methods), 0)
+
+	link.allowed <- struct{}{}
+	opened := map[string]bool{receive(f, link.methods): true, receive(f, link.methods): true}
+	f.equal(opened, map[string]bool{sessionpb.Session_Open_FullMethodName: true, pb.Shards_Watch_FullMethodName: true})
+	f.eventually("the copy is current", func() bool { return !must(client.Owner(f.ctx, "web", "key")).Stale })
+}
+
+func TestASessionInUseResumesAtOnce(t *testing.T) {
+	for _, use := range []string{"earlier write", "lock", "new call"} {
+		t.Run(use, func(t *testing.T) {
+			f := setUp(t)
+			client, link := f.connectFollower()
+			path := "/" + f.name + "/node"
+			switch use {
+			case "earlier write":
+				must(client.Create(f.ctx, path, nil))
+			case "lock":
+				must(client.Lock(f.ctx, path))
+			}
+			receive(f, link.conns).Close()
+			if use == "new call" {
+				f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
+				go client.Create(f.ctx, path, nil)
+			}
+			// Without a connection, a session that yields would wait for 10 s or more.
+			ctx, cancel := context.WithTimeout(f.ctx, 9*time.Second)
+			defer cancel()
+			f.ctx = ctx
+			for receive(f, link.methods) != sessionpb.Session_Open_FullMethodName {
+			}
+			link.allowed <- struct{}{}
+		})
+	}
 }

@@ -94,8 +94,11 @@ func applyShards(table *routing.Table, updates []*pb.WatchShardsResponse) *routi
 }
 
 func (r *routes) watchShards(ctx context.Context, hasCopy bool) (pb.Shards_WatchClient, error) {
-	// A service without shards has no holders to keep.
+	// A service without shards has no holders to keep, and most likely gets none.
 	hasHolders := hasCopy && r.latest.Load().ShardCount() > 0
+	if hasCopy && !hasHolders {
+		r.client.conn.Yield(ctx)
+	}
 	if err := r.client.awaitReturningInstances(ctx, hasHolders); err != nil {
 		return nil, err
 	}

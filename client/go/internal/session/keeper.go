@@ -190,6 +190,7 @@ func (k *Keeper) release(ctx context.Context, lease *pb.Lease) error {
 func (k *Keeper) serveStreams(ctx context.Context) {
 	var delays async.Backoff
 	for timeout := stallTimeout; ctx.Err() == nil; {
+		k.yieldWhileUnused(ctx)
 		began := time.Now()
 		err := serveStream(ctx, k, timeout)
 		k.update(k.machine.Detach)
@@ -206,6 +207,34 @@ func (k *Keeper) serveStreams(ctx context.Context) {
 		}
 		k.recordFailure(failure.From(err))
 		async.Sleep(ctx, delays.Next())
+	}
+}
+
+// yieldWhileUnused lets other streams resume before a session that nothing needs yet, because attaching is a write. It
+// leaves half of the TTL for attaching.
+func (k *Keeper) yieldWhileUnused(ctx context.Context) {
+	isUnused := func() bool {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		return k.machine.IsUnused()
+	}
+	if !isUnused() {
+		return
+	}
+	k.mu.Lock()
+	deadline := k.machine.heartbeats.renewedAt.Add(k.machine.heartbeats.ttl / 2)
+	k.mu.Unlock()
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	k.tasks.Go(func() {
+		k.conn.Yield(ctx)
+		cancel()
+	})
+	for ctx.Err() == nil && isUnused() {
+		select {
+		case <-k.hasWork:
+		case <-ctx.Done():
+		}
 	}
 }
 

@@ -88,6 +88,12 @@ func (m *Machine) Queued() int {
 	return m.queues[Write].Len() + m.queues[Read].Len() + m.queues[Barrier].Len() + m.claims.queue.Len()
 }
 
+// IsUnused reports whether there is a session on which nothing depends: it has never written, and has no claims or calls.
+func (m *Machine) IsUnused() bool {
+	hasWritten := m.acknowledged > 0 || len(m.writes) > 0
+	return m.identity != nil && !hasWritten && len(m.claims.sent) == 0 && m.Queued() == 0
+}
+
 // Submit queues a call.
 func (m *Machine) Submit(call *Call) {
 	call.Done = make(chan struct{})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -146,6 +148,27 @@ func (c *Connection) Await(ctx context.Context) (*Channel, error) {
 		case <-changed:
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+	}
+}
+
+// Yield delays a stream that is not urgent, until the others have had time to resume. All clients of a member reconnect
+// together, and their locks and routing tables should come first. It does not delay a stream that would fail.
+func (c *Connection) Yield(ctx context.Context) {
+	for ctx.Err() == nil {
+		current, err := c.Await(ctx)
+		if err != nil {
+			return
+		}
+		current.Connect()
+		current.WaitForStateChange(ctx, connectivity.Idle)
+		current.WaitForStateChange(ctx, connectivity.Connecting)
+		if current.GetState() == connectivity.Ready {
+			async.Sleep(ctx, ResponseDelayMax+rand.N(ResponseDelayMax))
+		}
+		// A channel that was replaced before it connected has resumed nothing.
+		if current.GetState() != connectivity.Shutdown {
+			return
 		}
 	}
 }
