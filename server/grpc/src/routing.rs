@@ -125,7 +125,7 @@ impl RoutingWatch {
                 if self.versions.changed().await.is_err() {
                     return Ok(None);
                 }
-                self.directory.fan_out().admit().await;
+                self.directory.fan_out().admit(1).await;
             }
             let service = self.versions.borrow_and_update().clone();
             if !self.directory.may_read_all(&service, &self.identities) {

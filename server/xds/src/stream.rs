@@ -36,6 +36,9 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the next response to a client that [needs one at a time](Limitation::CrashesOnBatches) waits for an ACK.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// An update repeats all endpoints and gets an ACK, so it costs as much as this many small ones.
+const UPDATE_WEIGHT: usize = 4;
+
 /// The state of one client's ADS stream.
 #[derive(Debug)]
 pub struct XdsStream<V: Variant> {
@@ -149,7 +152,7 @@ impl<V: Variant> XdsStream<V> {
                 () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
             }
             // A change, or a round of the pacer, wakes all followers of a service at once.
-            self.cache.directory.fan_out().admit().await;
+            self.cache.directory.fan_out().admit(UPDATE_WEIGHT).await;
         }
     }
 

@@ -11,33 +11,34 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
-/// The followers that run together on each worker thread. Smaller batches poll the sockets more often.
-const BATCH_FOLLOWERS: usize = 4;
+/// The weight of the followers that run together on each worker thread. Smaller batches poll the sockets more often.
+const BATCH_WEIGHT: usize = 16;
 /// A batch has at least one in this many waiting followers, so that busy workers do not delay a long queue for long.
 const BATCH_DIVISOR: usize = 128;
 
 /// The followers that wait to send an update, in order of arrival. Each stream has at most one entry.
 #[derive(Debug, Default)]
 pub struct FanOut {
-    waiting: Mutex<VecDeque<oneshot::Sender<()>>>,
+    waiting: Mutex<VecDeque<(usize, oneshot::Sender<()>)>>,
     has_waiting: Notify,
 }
 
 impl FanOut {
-    /// Waits until a follower that has noticed a change may read the service and send its update.
-    pub async fn admit(&self) {
+    /// Waits until a follower that has noticed a change may read the service and send its update. `weight` is
+    /// the cost of that, in small updates.
+    pub async fn admit(&self, weight: usize) {
         let (sender, admitted) = oneshot::channel();
-        self.waiting.lock().push_back(sender);
+        self.waiting.lock().push_back((weight, sender));
         self.has_waiting.notify_one();
         _ = admitted.await;
     }
 
     /// Admits one batch after another, until the future is dropped.
     pub(super) async fn run(&self) {
-        let batch = BATCH_FOLLOWERS * Handle::current().metrics().num_workers();
+        let budget = BATCH_WEIGHT * Handle::current().metrics().num_workers();
         loop {
             self.has_waiting.notified().await;
-            while self.admit_batch(batch) {
+            while self.admit_batch(budget) {
                 // This returns once the worker has run its ready tasks and polled the sockets.
                 tokio::task::yield_now().await;
             }
@@ -45,10 +46,18 @@ impl FanOut {
     }
 
     /// Admits the next batch, and returns whether any followers were waiting.
-    fn admit_batch(&self, usual: usize) -> bool {
+    fn admit_batch(&self, budget: usize) -> bool {
         let mut waiting = self.waiting.lock();
-        let count = usual.max(waiting.len() / BATCH_DIVISOR).min(waiting.len());
-        waiting.drain(..count).for_each(|follower| _ = follower.send(()));
+        let count_min = waiting.len() / BATCH_DIVISOR;
+        let mut count = 0;
+        let mut spent = 0;
+        while (spent < budget || count < count_min)
+            && let Some((weight, follower)) = waiting.pop_front()
+        {
+            _ = follower.send(());
+            count += 1;
+            spent += weight;
+        }
         count > 0
     }
 }
@@ -82,7 +91,7 @@ mod tests {
             let fan_out = fan_out.clone();
             let served = served.clone();
             followers.spawn(async move {
-                fan_out.admit().await;
+                fan_out.admit(1).await;
                 served.fetch_add(1, Ordering::Relaxed);
             });
         }
@@ -97,11 +106,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_followers_do_not_block_the_others() {
         let (fan_out, _task) = start();
-        let mut stalled = Vec::from_iter((0..4 * BATCH_FOLLOWERS).map(|_| Box::pin(fan_out.admit())));
+        let mut stalled = Vec::from_iter((0..4 * BATCH_WEIGHT).map(|_| Box::pin(fan_out.admit(1))));
         for follower in &mut stalled {
             assert_eq!(follower.now_or_never(), None);
         }
-        let admitted = tokio::time::timeout(std::time::Duration::from_secs(1), fan_out.admit());
+        let admitted = tokio::time::timeout(std::time::Duration::from_secs(1), fan_out.admit(1));
         assert!(admitted.await.is_ok());
     }
 }
