@@ -1,4 +1,4 @@
-"""Measures single operations from Go on Quorate, etcd and ZooKeeper, one system after another."""
+"""Measures single operations from Go on Quorate, etcd and ZooKeeper."""
 
 import argparse
 import json
@@ -8,15 +8,18 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
+from statistics import fmean, median
 
 from peers import Etcd, ZooKeeper
-from worker import HERE, WORK, Worker, idle_cpu
+from worker import HERE, WORK, Round, Worker, idle_cpu
 
 from support.cluster import Cluster
 
+Members = Cluster | Etcd | ZooKeeper
 DEPLOY = HERE.parent / "deploy/run.sh"
-SYSTEMS: dict[str, Callable[[], Cluster | Etcd | ZooKeeper]] = {
+SYSTEMS: dict[str, Callable[[], Members]] = {
     "quorate": lambda: Cluster(3),
     "etcd": Etcd,
     "zookeeper": ZooKeeper,
@@ -28,41 +31,86 @@ SETTLE_SECONDS = 2
 
 
 def compare(options: argparse.Namespace) -> None:
-    columns = [measure(system, options) | measure_followers(system, options) for system in SYSTEMS]
+    """Figures are in seconds. CPU time is that of all members, less their cost at rest."""
+    columns: dict[str, dict[str, float]] = {system: {} for system in SYSTEMS}
+    with ExitStack() as stack:
+        clusters = {system: stack.enter_context(start()) for system, start in SYSTEMS.items()}
+        if not options.no_age:
+            subprocess.run([DEPLOY, "age", clusters["quorate"].endpoints[0]], check=True, stdout=sys.stderr)
+        for system, rows in measure_lone_requests(clusters, options).items():
+            columns[system] |= rows
+        for system, servers in clusters.items():
+            columns[system] |= measure_events(system, servers, options)
+    for system, column in columns.items():
+        column |= measure_followers(system, options)
     print(f"\n| µs | {' | '.join(SYSTEMS)} |\n|---|--:|--:|--:|")
-    for row in columns[0]:
-        print(f"| {row} | {' | '.join(f'{1e6 * column[row]:,.0f}' for column in columns)} |")
+    for row in columns["quorate"]:
+        print(f"| {row} | {' | '.join(f'{1e6 * column[row]:,.0f}' for column in columns.values())} |")
 
 
-def measure(system: str, options: argparse.Namespace) -> dict[str, float]:
-    """Returns each row's figure in seconds. CPU time is that of all members, less their cost at rest."""
-    warm_up = options.warm_up if system == "zookeeper" else 0.5
-    rows = {}
-    with SYSTEMS[system]() as servers, Worker("go", system, servers) as worker:
-        if system == "quorate" and not options.no_age:
-            subprocess.run([DEPLOY, "age", servers.endpoints[0]], check=True, stdout=sys.stderr)
-        worker.send("create")
-
-        def run(step: str, rate: int) -> tuple[float, float]:
-            print(f"{system}: {step}", file=sys.stderr)
-            worker.run(step, UNPACED, warm_up)
-            time.sleep(SETTLE_SECONDS)
-            result = worker.run(step, rate, options.seconds)
-            (resting,) = idle_cpu([worker], options.seconds / 2)
-            assert result.median_latency is not None
-            return (result.members_cpu - resting * result.elapsed) / result.operations, result.median_latency
-
+def measure_lone_requests(clusters: dict[str, Members], options: argparse.Namespace) -> dict[str, dict[str, float]]:
+    """The systems take turns, because the machine's speed drifts. So do their members, because a leader is faster."""
+    columns: dict[str, dict[str, float]] = {system: {} for system in clusters}
+    with ExitStack() as stack:
+        workers = {
+            system: [stack.enter_context(Worker("go", system, servers, endpoint)) for endpoint in servers.endpoints]
+            for system, servers in clusters.items()
+        }
+        firsts = [first for first, *_ in workers.values()]
+        for first in firsts:
+            first.send("create")
         for operation, name in ("set", "writes"), ("get", "linearizable reads"):
-            # One caller alone would take minutes to make the JVM compile these paths.
-            worker.run(operation, 32, warm_up)
-            row = f"one of ten {name} a second"
-            rows[f"{row}: CPU time"], rows[f"{row}: median latency"] = run(f"lone-{operation}", 10)
-        _, rows["from a lock's release to its next holder"] = run("hand-over", 10)
+            for system, own in workers.items():
+                for worker in own:
+                    # One caller alone would take minutes to make the JVM compile these paths.
+                    worker.run(operation, 32, warm_up(system, options) / len(own))
+                    worker.run(f"lone-{operation}", UNPACED, warm_up(system, options) / len(own))
+            samples: dict[str, list[tuple[float, float]]] = {system: [] for system in clusters}
+            for number in range(options.rounds):
+                for (system, own), resting in zip(workers.items(), idle_cpu(firsts, options.seconds)):
+                    results = [worker.run(f"lone-{operation}", 10, options.seconds / len(own)) for worker in own]
+                    cpu = fmean(cpu_per_operation(result, resting) for result in results)
+                    latency = fmean(median_latency(result) for result in results)
+                    samples[system].append((cpu, latency))
+                    print(f"{system}: {name}, round {number + 1}: {1e6 * cpu:,.0f}, {1e6 * latency:,.0f}", file=sys.stderr)
+            for system, rounds in samples.items():
+                columns[system][f"one of ten {name} a second: CPU time"] = median(cpu for cpu, _ in rounds)
+                columns[system][f"one of ten {name} a second: median latency"] = median(time for _, time in rounds)
+    return columns
+
+
+def measure_events(system: str, servers: Members, options: argparse.Namespace) -> dict[str, float]:
+    with Worker("go", system, servers) as worker:
+
+        def run(step: str, rate: int) -> Round:
+            print(f"{system}: {step}", file=sys.stderr)
+            worker.run(step, UNPACED, warm_up(system, options))
+            time.sleep(SETTLE_SECONDS)
+            return worker.run(step, rate, options.seconds)
+
+        hand_over = run("hand-over", 10)
         worker.send("watch", options.followers)
-        cpu, until_last = run("notify", 2)
-        rows[f"a change with {options.followers:,} watchers: CPU time for each"] = cpu / options.followers
-        rows[f"a change with {options.followers:,} watchers: until the last has it"] = until_last
-    return rows
+        notify = run("notify", 2)
+        (resting,) = idle_cpu([worker], options.seconds / 2)
+    change = f"a change with {options.followers:,} watchers"
+    return {
+        "from a lock's release to its next holder": median_latency(hand_over),
+        f"{change}: CPU time for each": cpu_per_operation(notify, resting) / options.followers,
+        f"{change}: until the last has it": median_latency(notify),
+    }
+
+
+def warm_up(system: str, options: argparse.Namespace) -> float:
+    return float(options.warm_up) if system == "zookeeper" else 0.5
+
+
+def cpu_per_operation(result: Round, resting: float) -> float:
+    return (result.members_cpu - resting * result.elapsed) / result.operations
+
+
+def median_latency(result: Round) -> float:
+    assert result.median_latency is not None
+    return result.median_latency
 
 
 def measure_followers(system: str, options: argparse.Namespace) -> dict[str, float]:

@@ -53,9 +53,10 @@ class Round:
 
 
 class Worker:
-    def __init__(self, language: str, system: str, servers: Cluster | Etcd | ZooKeeper) -> None:
+    def __init__(self, language: str, system: str, servers: Cluster | Etcd | ZooKeeper, endpoint: str = "") -> None:
+        """Without an `endpoint`, the client chooses its member."""
         self.servers = servers
-        command = [*PROGRAMS[language], system, ",".join(servers.endpoints)]
+        command = [*PROGRAMS[language], system, endpoint or ",".join(servers.endpoints)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def __enter__(self) -> Self:
