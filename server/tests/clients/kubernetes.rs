@@ -381,8 +381,15 @@ async fn a_namespace_that_cannot_be_read_becomes_stale() {
     let objects = [service("web", &[]), slice("web", [pod(1)])];
     let api = Api::with(objects.clone());
     let namespaces = ["shop".into(), "pay".into()].into();
-    let _syncer =
-        fixture.sync(&api, Options { namespaces, stale_after: Duration::ZERO, ..options("east") }).await;
+    let _syncer = fixture
+        .sync(
+            &api,
+            options_with("east", |common| {
+                common.namespaces = namespaces;
+                common.stale_after = Duration::ZERO;
+            }),
+        )
+        .await;
     fixture.expect("web", "p1:passing").await;
     fixture.add_vm().await;
     api.send(failures(4));
