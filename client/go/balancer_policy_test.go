@@ -2,6 +2,7 @@ package quorate_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"runtime/pprof"
@@ -229,6 +230,20 @@ func TestIdleChannelResumesDuringAnOutage(t *testing.T) {
 		f.equal(must(identify(f.ctx, conn, "")), "a")
 		f.eventually("the channel is idle", func() bool { return conn.GetState().String() == "IDLE" })
 		proxy.cut()
+	}
+}
+
+func TestOwnerNamesTheFaultBehindATimeout(t *testing.T) {
+	f := setUp(t)
+	client, proxy := f.connectThroughProxy()
+	defer proxy.heal()
+	proxy.cut()
+	f.eventually("the client has noticed", func() bool { return client.State().Err != nil })
+	ctx, cancel := context.WithTimeout(f.ctx, 100*time.Millisecond)
+	defer cancel()
+	_, err := client.Owner(ctx, "web", "key")
+	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), ", after ") {
+		t.Fatal(err)
 	}
 }
 

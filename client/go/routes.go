@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
 )
 
@@ -36,6 +37,9 @@ func (c *Client) Owner(ctx context.Context, service, key string) (Owner, error) 
 	routes.isPinned.Store(true)
 	latest, err := routes.await(ctx)
 	if err != nil {
+		if ctx.Err() != nil {
+			err = failure.After(err, c.State().Err)
+		}
 		return Owner{}, err
 	}
 	owner := latest.Owner(xxhash.Sum64String(key))
