@@ -34,7 +34,9 @@ def compare(options: argparse.Namespace) -> None:
     """Figures are in seconds. CPU time is that of all members, less their cost at rest."""
     columns: dict[str, dict[str, float]] = {system: {} for system in SYSTEMS}
     with ExitStack() as stack:
-        clusters = {system: stack.enter_context(start()) for system, start in SYSTEMS.items()}
+        clusters = {system: create() for system, create in SYSTEMS.items()}
+        for servers in clusters.values():
+            stack.enter_context(servers)
         if not options.no_age:
             subprocess.run([DEPLOY, "age", clusters["quorate"].endpoints[0]], check=True, stdout=sys.stderr)
         for system, rows in measure_lone_requests(clusters, options).items():
