@@ -16,6 +16,7 @@ use crate::failure::{Failure, Outcome};
 use crate::fence::{Fence, GRACE};
 use crate::job::{Job, Signals};
 use crate::output::{Format, Output};
+use crate::supervisor::Supervisor;
 
 /// How long to wait after SIGKILL for the command's process group to become empty.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,13 +39,13 @@ pub async fn run(
     command: &[String],
     environment: &[(&str, String)],
     lost: impl Future<Output = Failure>,
-    fence: Option<Fence>,
+    mut fence: Option<Fence>,
 ) -> Outcome {
     if fence.as_ref().is_some_and(Fence::is_due) {
         return Err(Failure::unavailable(UNCONFIRMED));
     }
     let signals = Signals::for_job()?;
-    let child = spawn(output, command, environment)?;
+    let child = spawn(output, command, environment, fence.as_mut().and_then(Fence::supervisor))?;
     supervise(output, &command[0], child, Job::of, signals, lost, fence).await
 }
 
@@ -81,9 +82,6 @@ async fn supervise(
     lost: impl Future<Output = Failure>,
     mut fence: Option<Fence>,
 ) -> Outcome {
-    if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
-        fence.attach(group);
-    }
     let mut job = job_of(&child).ok_or_else(|| {
         Failure::other(format!("cannot supervise {program}: its process id is not available"))
     })?;
@@ -130,13 +128,23 @@ async fn supervise(
     Err(Failure::Silent(stop_reason.exit_code()))
 }
 
-/// Starts `command` in a process group of its own, with the extra variables in `environment`.
+/// Starts `command` in a process group of its own, with the extra variables in `environment`. The `supervisor`
+/// knows that group before the command runs.
 ///
 /// # Errors
 /// Fails with exit code 127 if the program is not found, and with 126 if it cannot be started for another
 /// reason. Shells use the same codes.
-pub fn spawn(output: &Output, command: &[String], environment: &[(&str, String)]) -> Outcome<Child> {
-    prepare(command, environment)?.spawn().map_err(|error| {
+pub fn spawn(
+    output: &Output,
+    command: &[String],
+    environment: &[(&str, String)],
+    supervisor: Option<&mut Supervisor>,
+) -> Outcome<Child> {
+    let mut starting = prepare(command, environment)?;
+    if let Some(supervisor) = supervisor {
+        supervisor.attach(&mut starting)?;
+    }
+    starting.spawn().map_err(|error| {
         output.warn(&format!("cannot run {}: {error}", command[0]));
         Failure::Silent(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
     })

@@ -70,12 +70,9 @@ impl Fence {
         self.terminate_at() <= Instant::now()
     }
 
-    /// Sends the child's process group id to the supervisor, the helper process that terminates the child if
-    /// this process is killed or suspended.
-    pub fn attach(&mut self, group: u32) {
-        if let Some(supervisor) = &mut self.supervisor {
-            supervisor.attach(group);
-        }
+    /// Returns the helper process that terminates the child if this process is killed or suspended.
+    pub fn supervisor(&mut self) -> Option<&mut Supervisor> {
+        self.supervisor.as_mut()
     }
 
     /// Waits until SIGTERM is due.

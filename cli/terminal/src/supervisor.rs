@@ -7,14 +7,14 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `group ID` | the command's process group |
+//! | `group ID` | the command's process group; the command's own process writes this line |
 //! | `deadline TERM KILL` | when SIGTERM and SIGKILL are due, in milliseconds of the machine's monotonic clock |
 //! | `terminated` | `quorate` has sent SIGTERM itself |
 //! | `release` | the command has ended |
 //!
 //! If the pipe closes without `release`, `quorate` has died, and the supervisor sends SIGTERM at once.
 
-use std::io::{self, PipeWriter, Write};
+use std::io::{self, Cursor, PipeReader, PipeWriter, Write};
 use std::process::Stdio;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
@@ -23,6 +23,7 @@ use nix::sys::signal::{SigSet, Signal as Blocked};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::process::Command;
 
 use crate::fence::GRACE;
 
@@ -39,6 +40,9 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// The pipe to a running supervisor.
 pub struct Supervisor {
     pipe: PipeWriter,
+    /// Keeps the pipe open until the command has started. If the supervisor has died, the command would otherwise
+    /// get SIGPIPE when it reports its group.
+    reader: Option<PipeReader>,
 }
 
 impl Supervisor {
@@ -48,17 +52,31 @@ impl Supervisor {
         let program =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         let (reader, pipe) = io::pipe()?;
-        let mut command = tokio::process::Command::new(program);
+        let mut command = Command::new(program);
         command.arg0("quorate").arg(ARGUMENT).process_group(0);
         // The child handle is not kept: the supervisor exits by itself after the pipe closes, and tokio
         // reaps it.
-        command.stdin(reader).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Supervisor { pipe })
+        command.stdin(reader.try_clone()?).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        Ok(Supervisor { pipe, reader: Some(reader) })
     }
 
-    /// Sends the supervisor the process group to terminate.
-    pub fn attach(&mut self, group: u32) {
-        self.send(&format!("group {group}"));
+    /// Makes the process that `command` starts report its process group before it runs the program. If `quorate`
+    /// reported the group afterwards, it could be killed or suspended first, and nobody would end the program.
+    ///
+    /// The command must get a process group of its own, and must be dropped once it has started.
+    #[expect(unsafe_code)]
+    pub(crate) fn attach(&mut self, command: &mut Command) -> io::Result<()> {
+        let (mut pipe, reader) = (self.pipe.try_clone()?, self.reader.take());
+        let report = move || {
+            let _keep_open = &reader;
+            let mut line = Cursor::new([0; 32]);
+            writeln!(line, "group {}", std::process::id())?;
+            pipe.write_all(&line.get_ref()[..line.position() as usize])
+        };
+        // SAFETY: the closure runs between fork and exec, where it must neither allocate nor take a lock. It formats
+        // into a buffer on the stack, and calls only getpid and write.
+        unsafe { command.pre_exec(report) };
+        Ok(())
     }
 
     /// Sets when SIGTERM and SIGKILL are due.

@@ -40,3 +40,15 @@ def test_ctrl_c_ends_a_watch_whose_command_handles_it(cluster, work, stack):
     os.write(keyboard, b"\x03")
     # A calling script stops only if the watch has died of the signal.
     eventually(watch.poll, -signal.SIGINT)
+
+
+@pytest.mark.parametrize("subcommand", ["lock /lock-{}", "elect /election-{}", "service register web {} --port 80"])
+def test_a_command_ends_if_quorate_is_killed_as_it_starts(cluster, work, stack, subcommand):
+    # On one busy processor, a new command often runs before its parent continues.
+    one_processor = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
+    count = 20
+    for index in range(count):
+        script = f"trap 'touch ended-{index}; exit' TERM; kill -KILL $PPID; while [ -d {work} ]; do sleep 0.1; done"
+        command = [*one_processor, *cluster.cli.command, *subcommand.format(index).split(), "--", "sh", "-c", script]
+        stack.callback(subprocess.Popen(command, cwd=work).wait)
+    eventually(lambda: len(list(work.glob("ended-*"))), count)

@@ -43,10 +43,7 @@ pub async fn run(
         ));
     });
     let mut supervisor = supervisor.ok();
-    let mut child = child::spawn(output, command, &context.child_environment(&[]))?;
-    if let (Some(supervisor), Some(group)) = (&mut supervisor, child.id()) {
-        supervisor.attach(group);
-    }
+    let mut child = child::spawn(output, command, &context.child_environment(&[]), supervisor.as_mut())?;
     let mut job = Job::of(&child)
         .ok_or_else(|| Failure::other("cannot supervise the command: it has no process id"))?;
     let (reporting, draining) = (reporting.fuse(), Fuse::terminated());
