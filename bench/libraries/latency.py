@@ -67,17 +67,21 @@ def measure_lone_requests(clusters: dict[str, Members], options: argparse.Namesp
                     # One caller alone would take minutes to make the JVM compile these paths.
                     worker.run(operation, 32, warm_up(system, options) / len(own))
                     worker.run(f"lone-{operation}", UNPACED, warm_up(system, options) / len(own))
-            samples: dict[str, list[tuple[float, float]]] = {system: [] for system in clusters}
+            rests: dict[str, list[float]] = {system: [] for system in clusters}
+            rounds: dict[str, list[list[Round]]] = {system: [] for system in clusters}
             for number in range(options.rounds):
+                print(f"{name}: round {number + 1} of {options.rounds}", file=sys.stderr)
                 for (system, own), resting in zip(workers.items(), idle_cpu(firsts, options.seconds)):
-                    results = [worker.run(f"lone-{operation}", 10, options.seconds / len(own)) for worker in own]
-                    cpu = fmean(cpu_per_operation(result, resting) for result in results)
-                    latency = fmean(median_latency(result) for result in results)
-                    samples[system].append((cpu, latency))
-                    print(f"{system}: {name}, round {number + 1}: {1e6 * cpu:,.0f}, {1e6 * latency:,.0f}", file=sys.stderr)
-            for system, rounds in samples.items():
-                columns[system][f"one of ten {name} a second: CPU time"] = median(cpu for cpu, _ in rounds)
-                columns[system][f"one of ten {name} a second: median latency"] = median(time for _, time in rounds)
+                    rests[system].append(resting)
+                    rounds[system].append([one.run(f"lone-{operation}", 10, options.seconds / len(own)) for one in own])
+            for system, column in columns.items():
+                # Periodic work can fall into one sample at rest, and would make that round's operations look free.
+                resting = median(rests[system])
+                cpus = [fmean(cpu_per_operation(result, resting) for result in results) for results in rounds[system]]
+                latencies = [fmean(map(median_latency, results)) for results in rounds[system]]
+                print(f"{system}: {name}: CPU time from {1e6 * min(cpus):,.0f} to {1e6 * max(cpus):,.0f}", file=sys.stderr)
+                column[f"one of ten {name} a second: CPU time"] = median(cpus)
+                column[f"one of ten {name} a second: median latency"] = median(latencies)
     return columns
 
 
