@@ -61,7 +61,7 @@ impl Supervisor {
     }
 
     /// Makes the process that `command` starts report its process group before it runs the program. If `quorate`
-    /// reported the group afterwards, it could be killed or suspended first, and nobody would end the program.
+    /// reported the group afterwards, it could be killed or suspended first, and the program would keep running.
     ///
     /// The command must get a process group of its own, and must be dropped once it has started.
     #[expect(unsafe_code)]

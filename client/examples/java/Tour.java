@@ -1,10 +1,10 @@
-import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
-import io.grpc.InsecureServerCredentials;
 import io.grpc.health.v1.HealthCheckRequest;
 import io.grpc.health.v1.HealthGrpc;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
 import io.grpc.protobuf.services.HealthStatusManager;
 import java.io.IOException;
+import java.net.InetSocketAddress;
 import java.nio.file.Path;
 import java.util.concurrent.CompletableFuture;
 import quorate.client.Quorate;
@@ -14,7 +14,7 @@ import quorate.client.v1.WatchEvent;
 /** Uses each main feature, as the team shop. Takes the endpoints, and for TLS a CA, a certificate and its key. */
 public final class Tour {
   public static void main(String[] arguments) throws IOException {
-    var server = Grpc.newServerBuilderForPort(0, InsecureServerCredentials.create())
+    var server = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
         .addService(new HealthStatusManager().getHealthService()).build().start();
     var instance = Instance.newBuilder().setId("cart-1").setAddress("127.0.0.1").putPorts("main", server.getPort());
     var settings = Quorate.builder(arguments[0]).chroot("/apps/shop").namespace("shop");
