@@ -280,7 +280,7 @@ impl ClientCache {
     pub fn new(shared: Cache, directory: Directory, identities: Vec<Identity>) -> ClientCache {
         ClientCache {
             shared,
-            follower: directory.follower(),
+            follower: directory.follower_ignoring_loads(),
             directory,
             identities,
             client: ClientInfo::default(),

@@ -38,9 +38,6 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An update repeats all endpoints and gets an ACK, so it costs as much as this many small ones.
 const UPDATE_WEIGHT: usize = 4;
-/// What the pacer charges for a change that sends nothing, in bytes. It is as much as for a large update, so that
-/// a service's frequent load reports wake its followers together, and not one report at a time.
-const UNCHANGED_BYTES: usize = 7 << 10;
 
 /// The state of one client's ADS stream.
 #[derive(Debug)]
@@ -576,9 +573,9 @@ impl<V: Variant> XdsStream<V> {
             }
             resources.push((name, resource));
         }
-        // A change that leaves the endpoints as they are, such as a load report, still wakes every follower.
+        // A change that leaves the endpoints as they are, such as one of metadata, still wakes every follower.
         if let Some(name) = first_examined.filter(|_| changed.is_empty()) {
-            self.charge_pacer(&name, UNCHANGED_BYTES);
+            self.charge_pacer(&name, 0);
         }
         let needs_endpoints = kind == Kind::Cluster && !changed.is_empty();
         let reports_removals = V::IS_DELTA || is_whole;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use quorate_core::registry::ServiceName;
+use quorate_core::registry::{Delta, Entry, Instance, Service, ServiceName};
 use tokio::sync::Notify;
 
 use super::Directory;
@@ -37,8 +37,38 @@ impl Topic {
     }
 }
 
+/// What a new version of a service has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Only the reported loads of instances.
+    Loads,
+    /// Anything else, with or without loads.
+    Other,
+}
+
+impl Change {
+    /// Classifies the change from `old` to `new`, between which `delta` lies.
+    pub(super) fn between(old: &Service, new: &Service, delta: &Delta) -> Change {
+        let is_report = |entry: &Arc<Entry>| {
+            old.entry(&entry.instance.id).is_some_and(|earlier| {
+                let instance = Instance { load: entry.instance.load, ..earlier.instance.clone() };
+                **entry == Entry { instance, changed: entry.changed, version: entry.version, ..**earlier }
+            })
+        };
+        // A delta does not cover the routes, the keys or the identity, and one version can span several writes.
+        let is_rest_equal = delta.removed.is_empty()
+            && delta.policy.is_none()
+            && old.routes() == new.routes()
+            && old.key_options() == new.key_options()
+            && old.identity() == new.identity();
+        let has_only_reports = !delta.put.is_empty() && delta.put.iter().all(is_report);
+        if is_rest_equal && has_only_reports { Change::Loads } else { Change::Other }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Inbox {
+    ignores_loads: bool,
     changed: Mutex<ChangedServices>,
     wake: Notify,
 }
@@ -63,9 +93,10 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    pub(super) fn notify(&self, name: &ServiceName) {
+    pub(super) fn notify(&self, name: &ServiceName, change: Change) {
         for followers in Topic::including(name).iter().filter_map(|topic| self.by_topic.get(topic)) {
-            followers.values().for_each(|inbox| inbox.push(Some(name)));
+            let affected = followers.values().filter(|inbox| change == Change::Other || !inbox.ignores_loads);
+            affected.for_each(|inbox| inbox.push(Some(name)));
         }
     }
 
@@ -86,7 +117,12 @@ pub struct Follower {
 impl Directory {
     /// Returns a follower of no service yet.
     pub fn follower(&self) -> Follower {
-        Follower::new(self.refreshed().followers.clone())
+        Follower::new(self.refreshed().followers.clone(), false)
+    }
+
+    /// Like [`Self::follower`], for an API that sends no loads. Reports are frequent, and would wake all its streams.
+    pub fn follower_ignoring_loads(&self) -> Follower {
+        Follower::new(self.refreshed().followers.clone(), true)
     }
 
     /// Returns a follower of the whole registry.
@@ -98,13 +134,14 @@ impl Directory {
 }
 
 impl Follower {
-    fn new(followers: Arc<Mutex<Followers>>) -> Follower {
+    pub(super) fn new(followers: Arc<Mutex<Followers>>, ignores_loads: bool) -> Follower {
         let id = {
             let mut followers = followers.lock();
             followers.last_id += 1;
             followers.last_id
         };
-        Follower { followers, id, topics: BTreeSet::new(), inbox: Arc::default() }
+        let inbox = Arc::new(Inbox { ignores_loads, ..Inbox::default() });
+        Follower { followers, id, topics: BTreeSet::new(), inbox }
     }
 
     /// Follows a service, which need not exist.
@@ -160,7 +197,7 @@ mod tests {
     }
 
     fn is_notified(follower: &Follower, service: &str) -> bool {
-        follower.followers.lock().notify(&name(service));
+        follower.followers.lock().notify(&name(service), Change::Other);
         let is_woken = follower.changed().now_or_never().is_some();
         assert_eq!(follower.take().services.contains(&name(service)), is_woken);
         is_woken
@@ -168,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_follower_is_woken_only_by_what_it_follows() {
-        let mut follower = Follower::new(Arc::default());
+        let mut follower = Follower::new(Arc::default(), false);
         follower.follow(&name("shop/orders"));
         follower.follow_namespace("pay");
         assert!(is_notified(&follower, "shop/orders"));
@@ -179,7 +216,7 @@ mod tests {
     #[test]
     fn a_follower_of_many_services_misses_none_and_leaves_nothing_behind() {
         let followers = Arc::new(Mutex::new(Followers::default()));
-        let mut follower = Follower::new(followers.clone());
+        let mut follower = Follower::new(followers.clone(), false);
         for number in 0..2 * TOPICS_MAX {
             follower.follow(&name(&format!("service-{number}")));
             assert!(is_notified(&follower, &format!("service-{number}")));

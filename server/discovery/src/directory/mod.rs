@@ -55,7 +55,7 @@ pub use self::aliases::Found;
 use self::addresses::Addresses;
 use self::aliases::Aliases;
 use self::fan_out::FanOut;
-use self::followers::Followers;
+use self::followers::{Change, Followers};
 use self::pacing::Pacer;
 use self::readers::Readers;
 use crate::restore_grace::{Grace, RestorePoint};
@@ -462,7 +462,7 @@ impl Inner {
             if let Some(addresses) = &mut self.addresses {
                 addresses.update(&old, &delta);
             }
-            self.followers.lock().notify(service.name());
+            self.followers.lock().notify(service.name(), Change::between(&old, &service, &delta));
             if let Some(subscription) = self.subscriptions.get_mut(service.name()) {
                 // Without subscribers, it would only keep old versions and their rings in memory.
                 if subscription.now.send(service.clone()).is_err() {

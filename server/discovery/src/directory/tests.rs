@@ -5,7 +5,8 @@ use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::MemberId;
 use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
-use quorate_core::registry::{Instance, registration};
+use quorate_core::registry::routes::{self, Route};
+use quorate_core::registry::{Instance, KeyOptions, Policy, ServiceIdentity, identity, registration};
 use quorate_core::tree::znode::CreateMode;
 
 use super::*;
@@ -110,6 +111,53 @@ fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
     let noted = fixture.apply(Operation::SetData { path, data, version: -1 });
     assert_eq!(fixture.refresh(), loaded);
     assert_eq!(fixture.at(noted), shown(&[("a", 5)]));
+}
+
+#[test]
+fn a_follower_that_ignores_loads_misses_nothing_else() {
+    let mut fixture = Fixture::new();
+    let instance = |load| Instance { load: Some(load), ..Instance::new("a", "10.0.0.1", 80) };
+    let create = |path, data| {
+        let (data, acl, mode) = (Some(data), AclEntry::open(), CreateMode::Persistent);
+        Operation::Create(Create { path, data, acl, mode })
+    };
+    fixture.register(&instance(0));
+    fixture.refresh();
+    let followers = [false, true].map(|ignores_loads| {
+        let mut follower = followers::Follower::new(fixture.directory.followers.clone(), ignores_loads);
+        follower.follow(&fixture.orders);
+        follower
+    });
+    let notified = |fixture: &mut Fixture| {
+        fixture.refresh();
+        followers.each_ref().map(|follower| !follower.take().services.is_empty())
+    };
+
+    fixture.rewrite(&instance(1));
+    assert_eq!(notified(&mut fixture), [true, false]);
+    fixture.rewrite(&Instance { weight: 5, ..instance(2) });
+    assert_eq!(notified(&mut fixture), [true, true]);
+
+    // Each of these comes in one version with a report.
+    let orders = fixture.orders.clone();
+    let other = Instance::new("b", "10.0.0.2", 80);
+    let (identity_path, identity) = identity::child(&orders, Some(&ServiceIdentity::of_host(&orders)));
+    let changes = [
+        create(orders.instance_path("b"), other.encode()),
+        Operation::Delete { path: orders.instance_path("b"), version: -1 },
+        create(orders.policy_path(), Policy::default().encode()),
+        create(
+            orders.routes_path(),
+            routes::encode(&[Route::default().with_prefix("/a").with_release("v1", 1)]),
+        ),
+        create(orders.keys_path(), KeyOptions::default().with_failover(true).encode().expect("no default")),
+        create(identity_path, identity.expect("an identity is stored")),
+    ];
+    for (load, change) in (3..).zip(changes) {
+        fixture.rewrite(&Instance { weight: 5, ..instance(load) });
+        fixture.apply(change.clone());
+        assert_eq!(notified(&mut fixture), [true, true], "{change:?}");
+    }
 }
 
 #[test]
