@@ -3,10 +3,12 @@ package quorate_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -149,4 +151,27 @@ func TestCallFollowsItsShardThroughAHandOver(t *testing.T) {
 	f.eventually("the old holder rejects the call", func() bool { return a.rejections.Load() > 0 })
 	close(finish)
 	f.equal(receive(f, response), "b")
+}
+
+func TestFirstCallFindsAnInstanceThatHasJustRegistered(t *testing.T) {
+	f := setUp(t)
+	// This caller learns of each change well after the registration has returned.
+	caller := f.connectTo(f.relay(func(client io.Writer, member io.Reader) {
+		for buffer := make([]byte, 32<<10); ; {
+			length, err := member.Read(buffer)
+			time.Sleep(20 * time.Millisecond)
+			if client.Write(buffer[:length]); err != nil {
+				return
+			}
+		}
+	}))
+	conn := f.dial(caller, "web")
+	// These round trips give the channel the time to fetch the empty table.
+	for range 3 {
+		must(caller.Get(f.ctx, "/"))
+	}
+	f.startBackend("a")
+	id, err := identify(f.ctx, conn, "")
+	f.is(err, nil)
+	f.equal(id, "a")
 }

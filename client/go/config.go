@@ -39,7 +39,7 @@ type Config struct {
 	// TTL is how long locks, ephemeral nodes and registrations outlast their client. It defaults to 10 s, and the
 	// cluster clamps it to its range of session timeouts.
 	TTL time.Duration
-	// HealthTimeout is how long a member may take to connect and respond before the client tries the next. It defaults
+	// HealthTimeout is how long a member that owes a response may send nothing before the client leaves it. It defaults
 	// to 2 s. Keep it above five round trips, and below a quarter of the TTL.
 	HealthTimeout time.Duration
 	// DisableWriteRetries sends each Create, Set, Delete and Txn once. A write then fails if it is throttled, and with

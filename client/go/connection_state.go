@@ -9,7 +9,7 @@ import (
 
 // ConnectionState says whether a client can reach the cluster.
 type ConnectionState struct {
-	// Connected is set while the client has a member that is in contact with a quorum.
+	// Connected is set while the client has a member that is in contact with a quorum, and accepts its credential.
 	Connected bool
 	// Endpoint is that member's entry in Config.Endpoints.
 	Endpoint string

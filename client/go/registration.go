@@ -55,9 +55,14 @@ type Registration struct {
 	// adjustments has an operator's drain and weight, for registering again. Only the task uses it.
 	adjustments *pb.Adjustments
 
+	// reporting is a semaphore for one report, so that a repeated report cannot overtake a newer one.
+	reporting      chan struct{}
+	isRepeatQueued atomic.Bool
+
 	mu sync.Mutex
-	// reported has the latest health and load, for registering again.
-	reported *pb.InstanceReport
+	// reported has the latest health and load, for reporting or registering again.
+	reported   *pb.InstanceReport
+	reportedAt time.Time
 }
 
 // Register registers an instance of a service, which is named as SERVICE or NAMESPACE/SERVICE. The instance replaces
@@ -77,7 +82,8 @@ func (c *Client) Register(
 		instance.Generation = nextGeneration()
 	}
 	r := &Registration{
-		shards: shards, client: c, name: c.serviceName(service), instance: instance, reported: &pb.InstanceReport{},
+		shards: shards, client: c, name: c.serviceName(service), instance: instance,
+		reporting: make(chan struct{}, 1), reported: &pb.InstanceReport{},
 	}
 	if err := r.task.start(ctx, c, r.run); err != nil {
 		return nil, err
@@ -172,10 +178,15 @@ func (r *Registration) run() error {
 
 // follow passes the member's grants to the shards, and their progress to the member. It returns why the claim is over.
 func (r *Registration) follow(claim *session.Claim) error {
+	resumedFrom := claim.State().ResumedFrom
 	for {
 		state := claim.State()
 		if state.IsOver() {
 			return failure.FromDetail(state.Notice.Error)
+		}
+		if !state.ResumedFrom.Equal(resumedFrom) {
+			resumedFrom = state.ResumedFrom
+			r.repeatReport(resumedFrom)
 		}
 		r.adjustments = cmp.Or(state.Notice.Adjustments, r.adjustments)
 		r.shards.update(state.Period, state.Notice)

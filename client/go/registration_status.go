@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,6 +22,9 @@ const (
 	Warning  = pb.Health_HEALTH_WARNING
 	Critical = pb.Health_HEALTH_CRITICAL
 )
+
+// reportDelayMax is how long a working member may keep a report only in memory: twice its interval for writing loads.
+const reportDelayMax = 10 * time.Second
 
 var errRegisteringAgain = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the instance is not registered at the moment")
 
@@ -76,6 +80,39 @@ func (r *Registration) Drain(ctx context.Context) error {
 }
 
 func (r *Registration) report(ctx context.Context, report *pb.InstanceReport) error {
+	select {
+	case r.reporting <- struct{}{}:
+		defer func() { <-r.reporting }()
+		return r.sendReport(ctx, report)
+	case <-ctx.Done():
+		return r.client.interruption(ctx, nil)
+	}
+}
+
+// repeatReport sends the latest report again in the background, if the member that last worked at the given time may
+// not have written it. An older report is left alone, because another client may have replaced it.
+func (r *Registration) repeatReport(lastWorkedAt time.Time) {
+	r.mu.Lock()
+	mayBeLost := r.reportedAt.Add(reportDelayMax).After(lastWorkedAt) || len(r.reporting) > 0
+	r.mu.Unlock()
+	if !mayBeLost || r.isRepeatQueued.Swap(true) {
+		return
+	}
+	// A client that is closing has nothing to repeat.
+	_ = r.client.spawn(func() {
+		r.reporting <- struct{}{}
+		defer func() { <-r.reporting }()
+		r.isRepeatQueued.Store(false)
+		r.mu.Lock()
+		latest := proto.CloneOf(r.reported)
+		r.mu.Unlock()
+		if err := r.sendReport(r.task.ctx, latest); err != nil && r.task.ctx.Err() == nil {
+			r.client.faults.Report("cannot repeat the report of "+r.instance.Id, err)
+		}
+	})
+}
+
+func (r *Registration) sendReport(ctx context.Context, report *pb.InstanceReport) error {
 	report.InstanceId = r.instance.Id
 	request := &pb.ReportRequest{
 		Namespace: r.name.namespace, Service: r.name.service, Reports: []*pb.InstanceReport{report},
@@ -96,6 +133,7 @@ func (r *Registration) report(ctx context.Context, report *pb.InstanceReport) er
 		r.reported.Reason = ""
 	}
 	proto.Merge(r.reported, report)
+	r.reportedAt = time.Now()
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -16,8 +17,10 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
 
+	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
+	"quorate.invalid/quorate/internal/transport"
 )
 
 const scheme = "quorate"
@@ -107,6 +110,8 @@ type serviceChannel struct {
 	*caller
 	// lacksTimeout is set while the policy is known to have no timeout, which saves each call a context.
 	lacksTimeout atomic.Bool
+	// standby is the latest table from before the first call, or nil.
+	standby atomic.Pointer[routing.Table]
 }
 
 // retainUntilClosed keeps the service's copy while the channel is idle and has no resolver, because the first or next
@@ -114,7 +119,15 @@ type serviceChannel struct {
 func (c *serviceChannel) retainUntilClosed(conn *grpc.ClientConn) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go c.client.followTables(ctx, c.routesKey, func(*routing.Table) {}, func(error) {})
+	// The first call asks for a new copy, which has all earlier registrations.
+	untilFirstCall, stop := context.WithCancel(ctx)
+	standbyKey := routesKey{name: c.name, zone: c.zone, isStandby: true}
+	go c.client.followTables(untilFirstCall, standbyKey, c.standby.Store, func(error) {})
+	conn.WaitForStateChange(ctx, connectivity.Idle)
+	stop()
+	if conn.GetState() != connectivity.Shutdown {
+		go c.client.followTables(ctx, c.routesKey, func(*routing.Table) {}, func(error) {})
+	}
 	for state := conn.GetState(); state != connectivity.Shutdown; state = conn.GetState() {
 		conn.WaitForStateChange(ctx, state)
 	}
@@ -135,12 +148,32 @@ func (c *serviceChannel) OverrideAuthority(resolver.Target) string { return c.na
 func (c *serviceChannel) Build(
 	_ resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions,
 ) (resolver.Resolver, error) {
-	update := func(table *routing.Table) {
+	// mu keeps the standby table from replacing a newer one.
+	var mu sync.Mutex
+	hasTable := false
+	update := func(table *routing.Table, isStandby bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		if isStandby && hasTable {
+			return
+		}
+		hasTable = true
 		// An error only asks for another resolution, which the next update brings.
 		_ = conn.UpdateState(resolver.State{Attributes: attributes.New(resolutionKey{}, &resolution{c, table})})
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	go c.client.followTables(ctx, c.routesKey, update, conn.ReportError)
+	go c.client.followTables(ctx, c.routesKey, func(table *routing.Table) {
+		c.standby.Store(nil)
+		update(table, false)
+	}, conn.ReportError)
+	if standby := c.standby.Load(); standby != nil {
+		go func() {
+			// A member that is late may be frozen, and the call should not wait until that is certain.
+			if !c.client.State().Connected || async.Sleep(ctx, transport.ResponseDelayMax) {
+				update(standby, true)
+			}
+		}()
+	}
 	return serviceResolver{cancel}, nil
 }
 

@@ -115,9 +115,6 @@ func follow[M any](
 		if failure.IsFinal(err, failure.Maintaining) {
 			return failure.From(err)
 		}
-		if time.Since(began) > time.Second {
-			delays = async.Backoff{}
-		}
-		async.Sleep(ctx, delays.Next())
+		async.Sleep(ctx, delays.NextAfter(time.Since(began)))
 	}
 }

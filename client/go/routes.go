@@ -72,6 +72,8 @@ func (c *Client) followTables(ctx context.Context, key routesKey, update func(*r
 type routesKey struct {
 	name serviceName
 	zone string
+	// A standby copy serves channels that have made no call yet.
+	isStandby bool
 }
 
 // serviceCopies lets all of a client's users of a service in one zone share a copy.

@@ -45,12 +45,28 @@ func IsDone(done <-chan struct{}) bool {
 	}
 }
 
-// Backoff produces growing delays with jitter. They stay short, because a lease may be running out.
+// The delays of a Backoff stay short, because a session may be running out.
+const (
+	backoffMin = 20 * time.Millisecond
+	backoffMax = 500 * time.Millisecond
+	// A stream that has lasted this long has worked, so its end begins a new series of failures.
+	stableAfter = time.Second
+)
+
+// Backoff produces growing delays with jitter.
 type Backoff struct{ limit time.Duration }
 
 func (b *Backoff) Next() time.Duration {
-	b.limit = min(max(2*b.limit, 20*time.Millisecond), 500*time.Millisecond)
+	b.limit = min(max(2*b.limit, backoffMin), backoffMax)
 	return b.limit/2 + rand.N(b.limit/2)
+}
+
+// NextAfter returns the delay after a stream that has ended at the given age.
+func (b *Backoff) NextAfter(age time.Duration) time.Duration {
+	if age > stableAfter {
+		b.limit = 0
+	}
+	return b.Next()
 }
 
 // Sleep returns false if ctx ends first.

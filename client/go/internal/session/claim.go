@@ -27,6 +27,8 @@ type ClaimState struct {
 	Notice *sessionpb.Notice
 	// Period is the session's latest, and may have lapsed.
 	Period *Validity
+	// ResumedFrom changes with each new stream. It is the last time at which the previous one is known to have worked.
+	ResumedFrom time.Time
 	// Changed is closed when there is another Notice or Period.
 	Changed <-chan struct{}
 }
@@ -60,7 +62,9 @@ func (c *Claim) Release() { c.raiseIntent(sessionpb.Claim_INTENT_RELEASE) }
 func (c *Claim) State() ClaimState {
 	c.keeper.mu.Lock()
 	defer c.keeper.mu.Unlock()
-	return ClaimState{Notice: c.entry.notice, Period: c.keeper.period, Changed: c.changed.Next()}
+	return ClaimState{
+		Notice: c.entry.notice, Period: c.keeper.period, ResumedFrom: c.keeper.machine.resumedFrom, Changed: c.changed.Next(),
+	}
 }
 
 // Acquire waits until the claim is held in a valid session. If it fails, it has released the claim. ErrLost means that

@@ -1,46 +1,77 @@
 package session
 
 import (
+	"slices"
 	"time"
 
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 const (
-	heartbeatIntervalMax = 10 * time.Second
+	heartbeatsPerTTL = 4
+	// Only a heartbeat reveals a frozen member to an idle client, so a TTL above the default does not space them out.
+	heartbeatIntervalMax = 2500 * time.Millisecond
+	// All clients round a heartbeat's time down to one of this many moments in each interval.
+	slotsPerInterval = 5
 	// The acknowledgements of older heartbeats are ignored.
 	heartbeatsMax = 32
-	// validityMax is how long a restored cluster waits for the holders of its predecessor's locks.
+	// validityMax is the longest that a restored cluster waits for the holders of its predecessor's locks.
 	validityMax = 30 * time.Second
+	// stallTimeout is how long a stream may owe an acknowledgement although the session is renewed beside it.
+	stallTimeout = 10 * time.Second
 )
 
 // heartbeats knows when the next heartbeat is due, and how long the session is certain to last.
 type heartbeats struct {
 	ttl time.Duration
-	// renewedAt is when the latest renewal that the leader has confirmed was sent.
+	// renewedAt is when the latest renewal that the leader has confirmed was sent, on a stream or beside it.
 	renewedAt time.Time
-	dueAt     time.Time
+	// acknowledgedAt is the same for the renewals on a stream.
+	acknowledgedAt time.Time
+	// soughtAt is when the client last found another member, or learned that it need not look for one.
+	soughtAt time.Time
+	dueAt    time.Time
 	// unacknowledged has send times. The last belongs to the number sequence.
 	unacknowledged []time.Time
 	sequence       uint64
 }
 
-func (h *heartbeats) interval() time.Duration { return min(h.ttl/4, heartbeatIntervalMax) }
+func (h *heartbeats) interval() time.Duration {
+	return min(h.ttl/heartbeatsPerTTL, heartbeatIntervalMax)
+}
 
-// validUntil leaves holders a tenth of the TTL to stop, because the leader expires the session after 43/40 of it.
-func (h *heartbeats) validUntil() time.Time { return h.renewedAt.Add(min(h.ttl*39/40, validityMax)) }
+// validity leaves holders a tenth of the TTL to stop, because the leader expires the session after 43/40 of it.
+func (h *heartbeats) validity() time.Duration { return min(h.ttl*39/40, validityMax) }
+
+func (h *heartbeats) validUntil() time.Time { return h.renewedAt.Add(h.validity()) }
+
+// seekAt returns when to look for a better member than the one that was found at the given time.
+func (h *heartbeats) seekAt(foundAt time.Time) time.Time {
+	stalledAt := latest(h.acknowledgedAt.Add(h.interval()), h.soughtAt, foundAt).Add(stallTimeout)
+	// Without a valid session, no lock is at stake, and a move would only restart a slow attempt to attach.
+	if !foundAt.Before(h.validUntil()) {
+		return stalledAt
+	}
+	// The other half of the validity remains for the move. A new member first gets the time to attach the session.
+	overdueAt := latest(latest(h.renewedAt, h.soughtAt).Add(h.validity()/2), foundAt.Add(h.interval()/2))
+	return slices.MinFunc([]time.Time{overdueAt, stalledAt}, time.Time.Compare)
+}
+
+func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
 // confirm records that the leader has received a renewal that was sent at the given time.
-func (h *heartbeats) confirm(sent time.Time) {
-	if sent.After(h.renewedAt) {
-		h.renewedAt = sent
-	}
+func (h *heartbeats) confirm(sent time.Time) { h.renewedAt = latest(h.renewedAt, sent) }
+
+// confirmOnStream does the same for a heartbeat, or for a stream's first frame.
+func (h *heartbeats) confirmOnStream(sent time.Time) {
+	h.acknowledgedAt = sent
+	h.confirm(sent)
 }
 
 // scheduleAfter picks a round time, so that the heartbeats of many clients share a quorum round.
 func (h *heartbeats) scheduleAfter(sent time.Time) {
 	due := sent.Add(h.interval())
-	h.dueAt = due.Add(-time.Duration(due.UnixNano()) % max(h.interval()/5, 1))
+	h.dueAt = due.Add(-time.Duration(due.UnixNano()) % max(h.interval()/slotsPerInterval, 1))
 }
 
 // take returns the heartbeat that is due, or nil.
@@ -54,10 +85,11 @@ func (h *heartbeats) take(now time.Time) *sessionpb.Heartbeat {
 	return &sessionpb.Heartbeat{Sequence: h.sequence}
 }
 
+// acknowledge also settles the earlier heartbeats, whose acknowledgements may arrive later.
 func (h *heartbeats) acknowledge(sequence uint64) {
 	if newer := h.sequence - sequence; newer < uint64(len(h.unacknowledged)) {
 		index := len(h.unacknowledged) - 1 - int(newer)
-		h.confirm(h.unacknowledged[index])
+		h.confirmOnStream(h.unacknowledged[index])
 		h.unacknowledged = h.unacknowledged[index+1:]
 	}
 }

@@ -3,7 +3,6 @@ package session
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -14,6 +13,12 @@ import (
 	"quorate.invalid/quorate/internal/transport"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
+)
+
+// How long Close tries to end a session without claims, and at least one with claims.
+const (
+	emptyCloseTimeout = time.Second
+	closeTimeoutMin   = 2 * time.Second
 )
 
 // Keeper gives a client one session from Start to Close, and replaces it when it expires.
@@ -42,6 +47,10 @@ type Keeper struct {
 	lastError error
 	// changed reports a new period or lastError.
 	changed async.Broadcast
+	// progress belongs to the current stream.
+	progress progress
+	// onRenewed is set while the client looks for another member.
+	onRenewed func()
 }
 
 // Start opens a session in the background.
@@ -53,6 +62,7 @@ func Start(open context.Context, conn *transport.Connection, ttl time.Duration, 
 	}
 	k.tasks.Go(func() { k.serveStreams(ctx) })
 	k.tasks.Go(func() { k.renewBesideStream(ctx) })
+	k.tasks.Go(func() { k.seekWhenOverdue(ctx) })
 	return k
 }
 
@@ -140,9 +150,9 @@ func (k *Keeper) Close() {
 	k.mu.Lock()
 	lease := k.lease()
 	// An empty session blocks no other client, and a lapsed one is about to expire anyway.
-	timeout := time.Second
+	timeout := emptyCloseTimeout
 	if len(k.machine.claims.sent) > 0 {
-		timeout = max(time.Until(k.machine.heartbeats.validUntil()), 2*timeout)
+		timeout = max(time.Until(k.machine.heartbeats.validUntil()), closeTimeoutMin)
 	}
 	k.machine.End()
 	k.machine.FailQueued(failure.ErrClosed)
@@ -189,24 +199,16 @@ func (k *Keeper) release(ctx context.Context, lease *pb.Lease) error {
 // serveStreams serves one stream after another until ctx ends.
 func (k *Keeper) serveStreams(ctx context.Context) {
 	var delays async.Backoff
-	for timeout := stallTimeout; ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		k.yieldWhileUnused(ctx)
 		began := time.Now()
-		err := serveStream(ctx, k, timeout)
+		err := serveStream(ctx, k)
 		k.update(k.machine.Detach)
 		if err == errCredentialChanged || ctx.Err() != nil {
 			continue
 		}
-		// A large message may take that long.
-		timeout = min(timeout+stallTimeout, time.Minute)
-		if err != errStalled {
-			timeout = stallTimeout
-		}
-		if time.Since(began) > time.Second {
-			delays = async.Backoff{}
-		}
 		k.recordFailure(failure.From(err))
-		async.Sleep(ctx, delays.Next())
+		async.Sleep(ctx, delays.NextAfter(time.Since(began)))
 	}
 }
 
@@ -244,48 +246,20 @@ func (k *Keeper) recordFailure(err *failure.Error) {
 		if err.Is(failure.ErrLost) && k.machine.identity != nil {
 			k.period.end(failure.ErrLost)
 			k.machine.End()
+			// The member has responded, so it gets the whole time for opening the next session.
+			k.machine.heartbeats.soughtAt = time.Now()
 			return
 		}
+		// Other members would refuse a session for the same reason, and a move would interrupt the client's other streams.
+		if k.machine.identity == nil && !err.Is(failure.ErrUnavailable) {
+			k.machine.heartbeats.soughtAt = time.Now()
+		}
+		// A client that may not open a session cannot send its calls either.
 		if err.Kind == pb.ErrorKind_ERROR_KIND_NO_AUTH {
 			k.machine.FailQueued(err)
 		}
 		k.lastError = err
 		k.changed.Notify()
-	})
-}
-
-// renewBesideStream keeps the claims while large messages delay the heartbeats, or no stream can be attached.
-func (k *Keeper) renewBesideStream(ctx context.Context) {
-	for ctx.Err() == nil {
-		grace := k.TTL() / 10
-		k.mu.Lock()
-		wait := time.Until(k.machine.heartbeats.renewedAt.Add(k.machine.heartbeats.interval() + grace))
-		// A client whose credential was revoked must lose its locks.
-		isWanted := len(k.machine.claims.sent) > 0 && !errors.Is(k.lastError, failure.ErrAuthFailed)
-		lease := k.lease()
-		k.mu.Unlock()
-		if wait <= 0 && isWanted {
-			k.extend(ctx, lease)
-		}
-		if wait <= 0 {
-			wait = grace
-		}
-		async.Sleep(ctx, wait)
-	}
-}
-
-func (k *Keeper) extend(ctx context.Context, lease *pb.Lease) {
-	ctx, cancel := context.WithTimeout(ctx, k.TTL()/2)
-	defer cancel()
-	sent := time.Now()
-	if _, err := pb.NewLocksClient(k.conn).Extend(ctx, &pb.ExtendRequest{Lease: lease}); err != nil {
-		return
-	}
-	k.update(func() {
-		if k.machine.identity.GetSessionId() == lease.SessionId {
-			k.machine.heartbeats.confirm(sent)
-			k.extendValidity()
-		}
 	})
 }
 
@@ -307,6 +281,9 @@ func (k *Keeper) lease() *pb.Lease {
 
 // extendValidity passes the machine's deadline on to the holders. The caller holds the mutex.
 func (k *Keeper) extendValidity() {
+	if k.onRenewed != nil {
+		k.onRenewed()
+	}
 	deadline := k.machine.heartbeats.validUntil()
 	if k.period != nil && k.period.extend(deadline) {
 		return

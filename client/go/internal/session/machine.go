@@ -42,6 +42,8 @@ type Machine struct {
 	stream     streamState
 	heartbeats heartbeats
 	claims     claimTable
+	// resumedFrom is the last time at which an earlier stream is known to have worked.
+	resumedFrom time.Time
 	// owesReceipt is set while the member waits to learn that its last frame has arrived.
 	owesReceipt bool
 
@@ -128,7 +130,8 @@ func (m *Machine) Connect(ttl time.Duration) *sessionpb.ClientFrame {
 // of the session's writes contradicts the client's. The session must then be ended.
 func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 	m.heartbeats.ttl = time.Duration(connected.TimeoutMs) * time.Millisecond
-	m.heartbeats.confirm(sent)
+	previous := m.heartbeats.acknowledgedAt
+	m.heartbeats.confirmOnStream(sent)
 	m.heartbeats.scheduleAfter(sent)
 	if connected.ReadOnly != nil {
 		m.stream = readOnly
@@ -140,6 +143,7 @@ func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 	}
 	m.identity = &sessionpb.ResumeSession{SessionId: connected.SessionId, Password: connected.Password}
 	m.stream = attached
+	m.resumedFrom = previous
 	m.claims.resend()
 
 	// Attaching has fenced the old stream, so the later writes are as good as unsent.

@@ -16,29 +16,31 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// stallTimeout replaces a stream that delivers nothing although its connection is healthy, as behind an HTTP/2 proxy.
-const stallTimeout = 10 * time.Second
-
-var (
-	errStalled           = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the session's stream delivers nothing")
-	errCredentialChanged = errors.New("the token file has changed")
+const (
+	// finishTimeout is how long a stream with an outdated credential waits for each of its last replies.
+	finishTimeout = time.Second
+	// A stream that owes more responses than busyOwed has concurrent callers.
+	busyOwed = 2
 )
+
+var errCredentialChanged = errors.New("the token file has changed")
 
 // stream moves frames between a keeper's machine and one call of Session.Open.
 type stream struct {
 	*Keeper
-	wire sessionpb.Session_OpenClient
+	channel *transport.Channel
+	wire    sessionpb.Session_OpenClient
 	// hasSent wakes the supervisor, which sleeps while the member owes nothing.
 	hasSent async.Wakeup
 	// isLate wakes releaseBeside.
 	isLate async.Wakeup
-	// The keeper's mutex guards these counters. Events are no responses, because they also arrive if only the requests
-	// are lost.
-	frames, responses int
+	// responses counts replies, notices and acknowledgements, under the keeper's mutex. Events are no responses, because
+	// they also arrive if only the requests are lost.
+	responses int
 }
 
 // serveStream attaches the session to a new stream, and returns why that has ended.
-func serveStream(ctx context.Context, k *Keeper, timeout time.Duration) error {
+func serveStream(ctx context.Context, k *Keeper) error {
 	channel, err := k.conn.Await(ctx)
 	if err != nil {
 		return err
@@ -48,19 +50,15 @@ func serveStream(ctx context.Context, k *Keeper, timeout time.Duration) error {
 		return state.Err
 	}
 	ctx, fail := context.WithCancelCause(ctx)
-	s := &stream{Keeper: k, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
+	s := &stream{Keeper: k, channel: channel, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
 	awaitNewCredential := k.conn.WatchCredential()
-	stalled := time.AfterFunc(timeout, func() { fail(errStalled) })
-	late := time.AfterFunc(transport.ResponseDelayMax, k.conn.NoteDelay)
-	err = s.attach(ctx, channel)
-	stalled.Stop()
-	late.Stop()
+	err = s.attach(ctx)
 
 	var tasks sync.WaitGroup
 	if err == nil {
 		tasks.Go(func() { s.sendFrames(ctx) })
-		tasks.Go(func() { s.releaseBeside(ctx, channel) })
-		tasks.Go(func() { fail(s.supervise(ctx, timeout)) })
+		tasks.Go(func() { s.releaseBeside(ctx) })
+		tasks.Go(func() { fail(s.supervise(ctx)) })
 		tasks.Go(func() {
 			// A new stream has exactly the new credential's rights. Adding it to this one could keep the old rights.
 			if awaitNewCredential(ctx) {
@@ -77,13 +75,16 @@ func serveStream(ctx context.Context, k *Keeper, timeout time.Duration) error {
 	return err
 }
 
-func (s *stream) attach(ctx context.Context, channel *transport.Channel) (err error) {
+func (s *stream) attach(ctx context.Context) (err error) {
+	defer s.probeWhileWaiting(ctx)()
 	s.mu.Lock()
+	s.progress = progress{bytesAtFrame: s.channel.Received()}
+	s.conn.NoteUpload(0)
 	first := s.machine.Connect(s.ttl)
 	s.mu.Unlock()
 	sent := time.Now()
 	// A frame can have a large response after many others.
-	s.wire, err = sessionpb.NewSessionClient(channel).Open(ctx, grpc.MaxCallRecvMsgSize(2*transport.MessageBytesMax))
+	s.wire, err = sessionpb.NewSessionClient(s.channel).Open(ctx, grpc.MaxCallRecvMsgSize(2*transport.MessageBytesMax))
 	if err != nil {
 		return err
 	}
@@ -91,6 +92,9 @@ func (s *stream) attach(ctx context.Context, channel *transport.Channel) (err er
 	response, err := s.wire.Recv()
 	if err != nil {
 		return err
+	}
+	if response.GetRefused().GetKind() != pb.ErrorKind_ERROR_KIND_AUTH_FAILED {
+		s.conn.NoteAccepted(s.channel)
 	}
 	connected := response.GetConnected()
 	if connected == nil {
@@ -114,6 +118,17 @@ func (s *stream) attach(ctx context.Context, channel *transport.Channel) (err er
 	return nil
 }
 
+// probeWhileWaiting has the member probed at intervals, until the result is called.
+func (s *stream) probeWhileWaiting(ctx context.Context) context.CancelFunc {
+	ctx, stop := context.WithCancel(ctx)
+	s.tasks.Go(func() {
+		for async.Sleep(ctx, transport.ResponseDelayMax) {
+			s.conn.NoteDelay()
+		}
+	})
+	return stop
+}
+
 func (s *stream) sendFrames(ctx context.Context) {
 	heartbeat := time.AfterFunc(0, s.hasWork.Notify)
 	defer heartbeat.Stop()
@@ -126,7 +141,8 @@ func (s *stream) sendFrames(ctx context.Context) {
 		}
 		s.mu.Lock()
 		frame := s.machine.NextFrame(time.Now())
-		isBusy = s.machine.Owed() > 2
+		isBusy = s.machine.Owed() > busyOwed
+		s.conn.NoteUpload(s.machine.bytesInFlight)
 		if next := s.machine.heartbeats.dueAt; !next.Equal(dueAt) {
 			dueAt = next
 			heartbeat.Reset(time.Until(dueAt))
@@ -156,14 +172,15 @@ func (s *stream) receiveFrames() error {
 		}
 		s.mu.Lock()
 		owed := s.machine.Owed()
-		renewedAt := s.machine.heartbeats.renewedAt
+		acknowledgedAt := s.machine.heartbeats.acknowledgedAt
 		detail := s.machine.Receive(frame)
-		s.frames++
+		s.channel.NoteMessage()
+		s.progress.bytesAtFrame = s.channel.Received()
 		if s.machine.Owed() < owed {
 			s.responses++
-			s.conn.NoteResponse()
+			s.conn.NoteUpload(s.machine.bytesInFlight)
 		}
-		if s.machine.heartbeats.renewedAt.After(renewedAt) {
+		if s.machine.heartbeats.acknowledgedAt.After(acknowledgedAt) {
 			s.extendValidity()
 		}
 		if s.machine.Queued() > 0 || frame.NeedsReceipt {
@@ -177,7 +194,7 @@ func (s *stream) receiveFrames() error {
 }
 
 // releaseBeside repeats releases as calls of their own, because other clients must not wait for this one's large writes.
-func (s *stream) releaseBeside(ctx context.Context, channel *transport.Channel) {
+func (s *stream) releaseBeside(ctx context.Context) {
 	for {
 		select {
 		case <-s.isLate:
@@ -189,37 +206,31 @@ func (s *stream) releaseBeside(ctx context.Context, channel *transport.Channel) 
 		s.mu.Unlock()
 		if len(operations) > 0 {
 			// A notice reports the success. After a failure, the release on the stream still applies.
-			_, _ = pb.NewZnodesClient(channel).Multi(ctx, &pb.MultiRequest{Operations: operations})
+			_, _ = pb.NewZnodesClient(s.channel).Multi(ctx, &pb.MultiRequest{Operations: operations})
 		}
 	}
 }
 
-// supervise has the member checked while responses are late, and returns when the stream must end. It counts ticks
+// supervise has the member probed while responses are late, and returns when the stream must end. It counts ticks
 // instead of reading the clock, because a pause of this process is not the stream's fault.
-func (s *stream) supervise(ctx context.Context, timeout time.Duration) error {
+func (s *stream) supervise(ctx context.Context) error {
 	const tick = transport.ResponseDelayMax / 2
-	var frames, responses int
-	var silence, delay time.Duration
+	var responses int
+	var delay time.Duration
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		isIdle := s.machine.Owed() == 0
-		isFinished := s.machine.stream == finishing && (s.machine.InFlight() == 0 || delay > timeout/10)
-		if isIdle || s.frames != frames {
-			silence = 0
-		}
 		if isIdle || s.responses != responses {
 			delay = 0
 		}
-		frames = s.frames
 		responses = s.responses
-		owesHeartbeat := len(s.machine.heartbeats.unacknowledged) > 0
+		s.progress.delay = delay
+		isFinished := s.machine.stream == finishing && (s.machine.InFlight() == 0 || delay > finishTimeout)
 		s.mu.Unlock()
 
 		switch {
 		case isFinished:
 			return errCredentialChanged
-		case silence > timeout && owesHeartbeat:
-			return errStalled
 		case isIdle:
 			select {
 			case <-s.hasSent:
@@ -230,7 +241,6 @@ func (s *stream) supervise(ctx context.Context, timeout time.Duration) error {
 			s.isLate.Notify()
 		}
 		async.Sleep(ctx, tick)
-		silence += tick
 		delay += tick
 	}
 	return context.Cause(ctx)

@@ -19,6 +19,7 @@ import (
 type tracer struct {
 	machine *Machine
 	now     time.Time
+	foundAt time.Time
 	calls   map[string]*Call
 	claims  map[string]*claimEntry
 	// sent has each name's latest request.
@@ -52,7 +53,9 @@ func (r *tracer) step(words []string) string {
 		}
 		return fmt.Sprintf("new ack=%d", first.Acknowledged)
 	case "connected":
-		m.Attach(&sessionpb.Connected{SessionId: number(1), LastAppliedWrite: number(2), TimeoutMs: 10_000}, r.now)
+		words = append(words, "10000")
+		r.foundAt = r.now
+		m.Attach(&sessionpb.Connected{SessionId: number(1), LastAppliedWrite: number(2), TimeoutMs: uint32(number(3))}, r.now)
 	case "read-only":
 		m.Attach(&sessionpb.Connected{ReadOnly: &pb.ErrorDetail{}, TimeoutMs: 10_000}, r.now)
 	case "frame":
@@ -67,9 +70,16 @@ func (r *tracer) step(words []string) string {
 	case "acknowledge":
 		latest := &sessionpb.HeartbeatAnswer{Sequence: m.heartbeats.sequence}
 		return r.receive(&sessionpb.ServerMessage{Message: &sessionpb.ServerMessage_Heartbeat{Heartbeat: latest}})
-	case "notice":
+	case "extended":
+		m.heartbeats.confirm(r.now)
+	case "seek-at":
+		return fmt.Sprint(m.heartbeats.seekAt(r.foundAt).UnixMilli())
+	case "notice", "deny":
 		state := sessionpb.Notice_State(sessionpb.Notice_State_value["STATE_"+strings.ToUpper(words[2])])
 		notice := &sessionpb.Notice{Xid: r.sent[name].Xid, State: state, Token: number(3)}
+		if words[0] == "deny" {
+			notice.Error = &pb.ErrorDetail{Kind: pb.ErrorKind_ERROR_KIND_NO_AUTH}
+		}
 		m.Receive(&sessionpb.ServerFrame{Notices: []*sessionpb.Notice{notice}})
 	case "detach":
 		m.Detach()
@@ -109,6 +119,9 @@ func (r *tracer) describe(frame *sessionpb.ClientFrame) string {
 		}
 		if claim.GetToken() != 0 {
 			part += fmt.Sprint(",token=", claim.Token)
+		}
+		if claim.GetDenied() {
+			part += ",denied"
 		}
 		if claim.GetIntent() == sessionpb.Claim_INTENT_RELEASE {
 			part += ",release"

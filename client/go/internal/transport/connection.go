@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
-	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
 	"quorate.invalid/quorate/internal/async"
@@ -23,9 +22,8 @@ import (
 )
 
 const (
-	// ResponseDelayMax is how late a response may be before the client checks its member's health.
+	// ResponseDelayMax is how late a response may be before the client probes its member.
 	ResponseDelayMax = 400 * time.Millisecond
-	checkIntervalMin = 100 * time.Millisecond
 	// longCallsMax leaves some of a connection's 4,096 streams for short calls, such as renewals.
 	longCallsMax = 4032
 )
@@ -49,10 +47,11 @@ type State struct {
 	Err       error
 }
 
-// Connection keeps one channel to a healthy member. The session's heartbeats show that health, so it is checked only
-// when a response is late. A failed check replaces the channel even if there is only one endpoint,
-// because gRPC would keep a connection to a frozen member or a dead host. Closing the old channel fails its calls and
-// streams, which then retry on the new one.
+// Connection keeps one channel to a member that works for the client, by the rule in session-protocol.md. The monitor
+// judges the channel by the bytes that arrive, and the session calls [Connection.Seek] when its renewals stop.
+//
+// A channel is replaced even if there is only one endpoint, because gRPC would keep a connection to a frozen member or
+// a dead host. Closing the old channel fails its calls and streams, which then retry on the new one.
 type Connection struct {
 	config Options
 	dialer *memberDialer
@@ -65,20 +64,14 @@ type Connection struct {
 	current   atomic.Pointer[Channel]
 	suspicion async.Wakeup
 	longCalls atomic.Int32
-	// respondedAt is the time of the session's last reply or acknowledged heartbeat.
-	respondedAt atomic.Pointer[time.Time]
+	// uploadBytes is the size of the session's requests that have no reply yet.
+	uploadBytes atomic.Int64
 
-	mu      sync.Mutex
-	state   State
-	changed async.Broadcast
-}
-
-// Channel is a connection to one endpoint.
-type Channel struct {
-	*grpc.ClientConn
-	endpoint string
-	// isRejected is set once the member has rejected the credential, which another member may accept.
-	isRejected atomic.Bool
+	mu    sync.Mutex
+	state State
+	// rejection is set from a member's rejection of the credential until any member accepts it.
+	rejection error
+	changed   async.Broadcast
 }
 
 // Connect checks the options, and connects in the background.
@@ -96,7 +89,7 @@ func Connect(config Options, faults *failure.Log) (*Connection, error) {
 	unreached := "no connection to " + strings.Join(config.Addresses, " or ") + " is established yet"
 	c.state.Err = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, unreached)
 	dialer.names.start(ctx, config.Addresses, &c.tasks)
-	c.tasks.Go(func() { c.monitor(ctx) })
+	c.tasks.Go(func() { (&monitor{Connection: c}).run(ctx) })
 	return c, nil
 }
 
@@ -177,6 +170,10 @@ func (c *Connection) Yield(ctx context.Context) {
 func (c *Connection) Observe() (State, <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// A health check needs no credential, so a member that passes it may still be of no use.
+	if c.state.Connected && c.rejection != nil {
+		return State{Err: c.rejection}, c.changed.Next()
+	}
 	return c.state, c.changed.Next()
 }
 
@@ -209,84 +206,65 @@ func (c *Connection) ReserveLongCall() (release func(), err error) {
 // Current returns the channel that a call would use now, or nil.
 func (c *Connection) Current() *Channel { return c.current.Load() }
 
-// NoteResponse records that the member has responded to a request.
-func (c *Connection) NoteResponse() { c.respondedAt.Store(new(time.Now())) }
+// NoteUpload records the size of the session's requests that have no reply yet.
+func (c *Connection) NoteUpload(bytes int) { c.uploadBytes.Store(int64(bytes)) }
 
-// NoteDelay starts a health check, because a response is late.
+// UploadTime returns how long the slowest supported link needs for those requests.
+func (c *Connection) UploadTime() time.Duration {
+	return time.Duration(c.uploadBytes.Load()) * time.Second / uploadBytesPerSecondMin
+}
+
+// NoteDelay starts a probe, because a response is late.
 func (c *Connection) NoteDelay() { c.suspicion.Notify() }
 
-// NoteFailure starts a health check if another member might not have failed the call.
+// NoteFailure starts a probe if another member might not have failed the call.
 func (c *Connection) NoteFailure(used *Channel, err *failure.Error) {
 	if err.Is(failure.ErrAuthFailed) && used != nil {
-		used.isRejected.Store(true)
+		c.setRejection(used, used.describe(err))
 	}
 	if err.Is(failure.ErrAuthFailed) || err.Is(failure.ErrUnavailable) {
 		c.suspicion.Notify()
 	}
 }
 
-// monitor replaces failed channels until ctx ends, and then closes the last one.
-func (c *Connection) monitor(ctx context.Context) {
-	defer c.install(nil, failure.ErrClosed)
-	for c.dialer.search(ctx, c.install) {
-		current := c.current.Load()
-		err := c.awaitFailure(ctx, current)
-		if ctx.Err() != nil {
-			return
-		}
-		c.install(nil, current.describe(err))
-		c.faults.Report("replacing the connection to "+current.endpoint, err)
+// NoteAccepted records that a member has accepted the credential.
+func (c *Connection) NoteAccepted(used *Channel) { c.setRejection(used, nil) }
+
+// IsRejected reports whether a member has rejected the credential, and none has accepted it since.
+func (c *Connection) IsRejected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.rejection != nil
+}
+
+func (c *Connection) setRejection(used *Channel, rejection error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// A late result from an earlier member says nothing about the current one.
+	if used == c.current.Load() {
+		used.isRejected.Store(rejection != nil)
+		c.rejection = rejection
+		c.changed.Notify()
 	}
 }
 
-func (c *Connection) awaitFailure(ctx context.Context, current *Channel) error {
-	for async.Sleep(ctx, checkIntervalMin) {
+// Seek opens further connections beside current, until one passes prove. That one replaces current, unless isBusy then
+// returns true. Seek returns false if ctx ends first, or current is replaced for another reason.
+func (c *Connection) Seek(ctx context.Context, current *Channel, prove Proof, isBusy func() bool) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(current.inUse, cancel)()
+	found := c.dialer.search(ctx, current.endpoint, prove, func(failed *Channel, _ error) { failed.Close() })
+	if found == nil {
+		return false
+	}
+	if !isBusy() {
 		select {
-		case <-c.suspicion:
+		case current.successors <- found:
+			return true
 		case <-ctx.Done():
 		}
-		if err := c.checkUnlessBusy(ctx, current); err != nil {
-			return err
-		}
 	}
-	return ctx.Err()
-}
-
-// checkUnlessBusy counts the timeout from the last response. A connection that still delivers responses is only busy,
-// and a new one would add to the load.
-func (c *Connection) checkUnlessBusy(ctx context.Context, current *Channel) (err error) {
-	for timeout := c.config.HealthTimeout; timeout > 0; {
-		before := c.respondedAt.Load()
-		err = current.check(ctx, timeout)
-		last := c.respondedAt.Load()
-		if status.Code(err) != codes.DeadlineExceeded || last == before {
-			break
-		}
-		timeout = c.config.HealthTimeout - time.Since(*last)
-	}
-	return err
-}
-
-func (c *Channel) check(ctx context.Context, timeout time.Duration) error {
-	if c.isRejected.Load() {
-		return failure.ErrAuthFailed
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	// Unlike the member as a whole, this service stays healthy while the disks are full.
-	response, err := health.NewHealthClient(c).Check(ctx, &health.HealthCheckRequest{Service: "sessions"})
-	if status.Code(err) == codes.NotFound {
-		return failure.ErrOldMember
-	}
-	if err == nil && response.Status != health.HealthCheckResponse_SERVING {
-		return failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member has no quorum, or is starting or stopping")
-	}
-	return err
-}
-
-// describe adds the endpoint to the error of a check.
-func (c *Channel) describe(err error) error {
-	described := *failure.From(err)
-	described.Message = c.endpoint + ": " + described.Message
-	return &described
+	found.Close()
+	return true
 }

@@ -4,15 +4,17 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/status"
 
 	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/failure"
-	pb "quorate.invalid/quorate/quoratepb"
 )
 
 const (
@@ -23,98 +25,135 @@ const (
 	streamWindowBytes = 8 << 20
 	// memberConnectTimeout covers a name lookup, the handshakes and the first health check.
 	memberConnectTimeout = time.Minute
+	// quickAttempts start in close succession, to find a live member behind a proxy before the session lapses. If all
+	// are slow, the cause is more likely an overload, to which further attempts would add.
+	quickAttempts = 6
 	// A host name can have one address for each member, so a new channel must not always start with the same one.
 	shuffleAddresses = `{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}`
 )
 
-// memberDialer connects to the endpoints in turn. Only the connection's monitor uses it.
+// Proof is a request that a new channel must answer, after its health check.
+type Proof func(context.Context, *Channel) error
+
+// memberDialer connects to the endpoints. It is safe for concurrent use.
 type memberDialer struct {
-	config    Options
-	login     *login
-	faults    *failure.Log
-	names     *cachingResolver
+	config Options
+	login  *login
+	faults *failure.Log
+	names  *cachingResolver
+
+	mu sync.Mutex
+	// transport is the last that could be loaded.
 	transport credentials.TransportCredentials
-	next      int
 }
 
 func newMemberDialer(config Options, login *login, faults *failure.Log) (*memberDialer, error) {
-	d := &memberDialer{
-		config: config, login: login, faults: faults,
-		names: &cachingResolver{Builder: resolver.Get("dns")},
-		next:  rand.N(len(config.Addresses)), // spreads clients over the members
-	}
+	d := &memberDialer{config: config, login: login, faults: faults, names: &cachingResolver{Builder: resolver.Get("dns")}}
 	// This checks the files and options. A channel connects only when it is used.
-	trial, err := d.dialNext()
+	trial, err := d.dial(config.Addresses[0])
 	if err != nil {
 		return nil, err
 	}
 	return d, trial.Close()
 }
 
-// search passes each channel to install with the result of its first check, until one is healthy. It returns false if
-// ctx ends first. A slow attempt continues beside the next, because all may be slow, as with a slow name server.
-func (d *memberDialer) search(ctx context.Context, install func(*Channel, error)) bool {
-	type checked struct {
-		*Channel
-		err error
-	}
+// search returns the first new channel that is healthy and passes prove, which may be nil. It returns nil if ctx ends
+// first. Each channel that fails goes to onFailure, which must see that it is closed.
+//
+// A slow attempt continues beside the next, because all may be slow, as with a slow name server. A single endpoint is
+// dialled repeatedly, because it may be a proxy that leads to any member.
+func (d *memberDialer) search(ctx context.Context, left string, prove Proof, onFailure func(*Channel, error)) *Channel {
 	ctx, cancel := context.WithCancel(ctx)
-	results := make(chan checked)
-	var pending []*Channel
-	defer func() {
-		cancel()
-		for _, loser := range pending {
-			loser.Close()
-		}
-	}()
+	defer cancel()
+	results := make(chan attempt)
+	order := d.shuffledEndpoints(left)
+	pending := 0
 	var delays async.Backoff
 	due := time.After(0)
-	for {
+	for started := 0; ; {
 		select {
 		case <-ctx.Done():
-			return false
+			return nil
 		case <-due:
-			due = time.After(d.config.HealthTimeout)
-			if len(pending) > 0 {
-				d.faults.Report("trying another connection", pending[len(pending)-1].endpoint+" has not responded")
+			if ctx.Err() != nil {
+				return nil
 			}
-			// The oldest attempts are the closest to success.
-			if last := len(pending) - 1; last > len(d.config.Addresses) {
-				pending[last].Close()
-				pending = pending[:last]
+			due = time.After(d.delayAfter(started))
+			if pending > 0 {
+				d.faults.Report("trying another connection", order[(started-1)%len(order)]+" has not responded")
 			}
-			next, err := d.dialNext()
+			next, err := d.dial(order[started%len(order)])
+			started++
 			if err != nil {
 				d.faults.Report("skipping an endpoint", err)
 				continue
 			}
-			pending = append(pending, next)
-			go func() {
-				select {
-				case results <- checked{next, next.check(ctx, max(memberConnectTimeout, d.config.HealthTimeout))}:
-				case <-ctx.Done():
-				}
-			}()
+			// The oldest attempts are the closest to success. The others end early, which limits their number.
+			timeout := 2 * d.config.HealthTimeout
+			if pending <= len(order) {
+				timeout = max(timeout, memberConnectTimeout)
+			}
+			pending++
+			go attempt{Channel: next}.run(ctx, timeout, prove, results)
 		case result := <-results:
-			index := slices.Index(pending, result.Channel)
-			if index < 0 || ctx.Err() != nil {
-				continue
+			pending--
+			if ctx.Err() != nil {
+				result.Close()
+				return nil
 			}
-			pending = slices.Delete(pending, index, index+1)
-			// A team that has used up its connections may still renew and release.
-			if result.err == nil || failure.From(result.err).Kind == pb.ErrorKind_ERROR_KIND_OVERLOADED {
-				d.next = slices.Index(d.config.Addresses, result.endpoint) + 1
-				install(result.Channel, nil)
-				return true
+			if result.err == nil {
+				return result.Channel
 			}
-			install(result.Channel, result.describe(result.err))
-			d.faults.Report("cannot use "+result.endpoint, result.err)
-			due = time.After(delays.Next())
+			onFailure(result.Channel, result.err)
+			// An attempt that has timed out already has successors.
+			if status.Code(result.err) != codes.DeadlineExceeded {
+				due = time.After(delays.Next())
+			}
 		}
 	}
 }
 
-func (d *memberDialer) dialNext() (*Channel, error) {
+// shuffledEndpoints spreads a member's clients over the others. The endpoint that the client is leaving comes last.
+func (d *memberDialer) shuffledEndpoints(left string) []string {
+	order := slices.Clone(d.config.Addresses)
+	rand.Shuffle(len(order), func(a, b int) { order[a], order[b] = order[b], order[a] })
+	if index := slices.Index(order, left); index >= 0 {
+		order = append(slices.Delete(order, index, index+1), left)
+	}
+	return order
+}
+
+// delayAfter returns how long an attempt runs before the next starts beside it.
+func (d *memberDialer) delayAfter(earlierAttempts int) time.Duration {
+	if earlierAttempts < quickAttempts {
+		return d.config.HealthTimeout / 4
+	}
+	return d.config.HealthTimeout
+}
+
+// attempt is a new channel, and the result of its first requests.
+type attempt struct {
+	*Channel
+	err error
+}
+
+func (a attempt) run(search context.Context, timeout time.Duration, prove Proof, results chan<- attempt) {
+	ctx, cancel := context.WithTimeout(search, timeout)
+	defer cancel()
+	a.err = a.check(ctx)
+	if a.err == nil && prove != nil {
+		a.err = prove(ctx, a.Channel)
+	}
+	select {
+	case results <- a:
+	case <-search.Done():
+		a.Close()
+	}
+}
+
+func (d *memberDialer) dial(address string) (*Channel, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	transport, err := loadTransport(d.config)
 	switch {
 	case err == nil:
@@ -125,10 +164,9 @@ func (d *memberDialer) dialNext() (*Channel, error) {
 		// A certificate and its key cannot be renewed at the same moment.
 		d.faults.Report("keeping the previous TLS files", err)
 	}
-	address := d.config.Addresses[d.next%len(d.config.Addresses)]
-	d.next++
+	channel := &Channel{endpoint: address}
 	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(d.transport),
+		grpc.WithTransportCredentials(countingCredentials{d.transport, &channel.received}),
 		grpc.WithPerRPCCredentials(d.login),
 		grpc.WithResolvers(d.names),
 		grpc.WithDisableServiceConfig(), // avoids a TXT lookup, which some DNS servers let time out
@@ -137,9 +175,9 @@ func (d *memberDialer) dialNext() (*Channel, error) {
 		grpc.WithStaticConnWindowSize(2 * streamWindowBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MessageBytesMax)),
 	}
-	conn, err := grpc.NewClient("dns:///"+address, append(options, d.config.DialOptions...)...)
+	channel.ClientConn, err = grpc.NewClient("dns:///"+address, append(options, d.config.DialOptions...)...)
 	if err != nil {
 		return nil, failure.BadArguments("endpoint %q: %v", address, err)
 	}
-	return &Channel{ClientConn: conn, endpoint: address}, nil
+	return channel, nil
 }

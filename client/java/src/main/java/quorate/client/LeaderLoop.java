@@ -34,6 +34,8 @@ public final class LeaderLoop implements AutoCloseable {
   }
 
   private final Keeper<Lock> keeper;
+  /** Why the last job could not start, or null. */
+  private volatile QuorateException startFailure;
 
   LeaderLoop(Calls calls, String path, Supplier<Lock> candidates, Job job) {
     keeper = new Keeper<>(calls, "the candidate of " + path, candidates,
@@ -47,7 +49,7 @@ public final class LeaderLoop implements AutoCloseable {
 
   /** Returns the error from which the candidate is trying to recover. */
   public Optional<QuorateException> fault() {
-    return keeper.fault();
+    return keeper.fault().or(() -> Optional.ofNullable(startFailure));
   }
 
   /**
@@ -59,7 +61,7 @@ public final class LeaderLoop implements AutoCloseable {
     keeper.close();
   }
 
-  private static CompletableFuture<Void> startJob(String path, Lock leadership, Job job) {
+  private CompletableFuture<Void> startJob(String path, Lock leadership, Job job) {
     var returned = new CompletableFuture<Void>();
     Thread thread = Threads.daemons("quorate-leader").newThread(() -> {
       try {
@@ -76,7 +78,17 @@ public final class LeaderLoop implements AutoCloseable {
     });
     var stopped = returned.copy();
     leadership.keepFor(thread, stopped);
-    thread.start();
+    try {
+      startFailure = null;
+      thread.start();
+    } catch (OutOfMemoryError noThread) {
+      // Another candidate may be able to do the work.
+      startFailure = new QuorateException(Kind.OVERLOADED, "cannot start a thread for the job of " + path, noThread);
+      Log.later(Level.ERROR, "resigning, and campaigning again", startFailure);
+      returned.complete(null);
+      leadership.task.stop();
+      return returned;
+    }
     // An interrupt can block, for example while the job writes to a FileChannel on a hung disk.
     leadership.ended.thenRunAsync(() -> interrupt(thread, stopped), Callbacks.HOLDERS);
     return returned;

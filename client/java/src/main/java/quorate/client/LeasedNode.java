@@ -1,6 +1,7 @@
 package quorate.client;
 
 import io.grpc.Deadline;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
@@ -17,6 +18,9 @@ import quorate.client.v1.Notice;
 
 /** A node that lasts as long as the client's session: an ephemeral node, or a place in a lock's queue. */
 public abstract sealed class LeasedNode extends Holding implements AutoCloseable permits Ephemeral, Lock {
+  /** How long a caller whose time is over still waits for its claim to be withdrawn. */
+  private static final Duration WITHDRAWAL_WAIT = Duration.ofMillis(400);
+
   final Task task;
   /** Completes with the notice of the grant, and fails if the handle ends before that. */
   final CompletableFuture<Notice> granted = new CompletableFuture<>();
@@ -95,7 +99,8 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
     task.awaitEstablished(startedBy, this::fault);
     try {
       if (!Waits.await(heldBy, granted)) {
-        close();
+        // During an outage, the place in the queue is given up in the background.
+        Waits.awaitQuietly(WITHDRAWAL_WAIT, task.stop());
         return false;
       }
       return true;

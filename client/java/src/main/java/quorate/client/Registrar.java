@@ -21,6 +21,7 @@ final class Registrar {
   private static final AtomicLong LAST_GENERATION = new AtomicLong();
 
   final Signal drained = new Signal();
+  final RepeatedReport reports;
   private final Session session;
   private final Task task;
   private final ServiceName name;
@@ -42,6 +43,7 @@ final class Registrar {
     this.task = task;
     this.name = name;
     this.shards = shards;
+    reports = new RepeatedReport(session.calls, name);
     this.instance = instance.toBuilder();
     if (instance.getGeneration() == 0) {
       this.instance.setGeneration(LAST_GENERATION.updateAndGet(last -> Math.max(last + 1, System.currentTimeMillis())));
@@ -80,7 +82,8 @@ final class Registrar {
   }
 
   /** Keeps a report for the next claim, in case the cluster has forgotten the instance by then. */
-  void onReported(InstanceReport report) {
+  void onReported(InstanceReport report, long mark) {
+    reports.onReported(report, mark);
     if (report.hasHealth()) {
       instance.setHealth(report.getHealth()).setReason(report.getReason());
     }
@@ -119,6 +122,7 @@ final class Registrar {
     private final Instance claimed = instance.build();
     private final Notice previous = latest;
     private boolean isReleasing;
+    private long resumedFrom = session.resumedFrom();
 
     @Override
     protected Claim.Builder subject() {
@@ -158,6 +162,11 @@ final class Registrar {
       latest = notice;
       isRegistered = !notice.getDeregistered();
       shards.update(notice, () -> session.claims.update(this));
+      // The id may belong to a successor unless the notice says that the instance is registered.
+      if (resumedFrom != session.resumedFrom() && isRegistered && !isFirst) {
+        reports.onResumed(session.since(session.resumedFrom()));
+      }
+      resumedFrom = session.resumedFrom();
       task.succeeded();
       // Advice on the instance's settings is not a fault, and each notice repeats it.
       boolean isAdvice = warning != null && warning.kind() == Kind.BAD_ARGUMENTS;

@@ -1,10 +1,12 @@
 package quorate.client;
 
+import io.grpc.Deadline;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -32,6 +34,8 @@ import quorate.client.v1.SetModeRequest;
  */
 public final class Registration implements AutoCloseable {
   private static final int MISDIRECTED_REQUEST = 421;
+  /** Even with an empty window, a working cluster gets this long to remove the instance. */
+  private static final Duration STOP_TIME_MIN = Duration.ofSeconds(2);
 
   final HeldShards shards;
   private final Registrar registrar;
@@ -134,6 +138,10 @@ public final class Registration implements AutoCloseable {
    * @throws QuorateException {@code SESSION_EXPIRED} while the instance is not registered
    */
   public void drain(Duration window) {
+    drain(window, calls.timeout);
+  }
+
+  private void drain(Duration window, Duration timeout) {
     checkRegistered();
     var drain = SetModeRequest.newBuilder()
         .setNamespace(name.namespace())
@@ -141,7 +149,7 @@ public final class Registration implements AutoCloseable {
         .setInstanceId(id)
         .setMode(Mode.MODE_DRAINING)
         .setDrainWindowMs(Math.toIntExact(window.toMillis()));
-    calls.idempotentWrite(RegistryGrpc.getSetModeMethod(), drain.build());
+    calls.idempotentWrite(RegistryGrpc.getSetModeMethod(), drain.build(), timeout);
     calls.loop.execute(registrar::onDraining);
   }
 
@@ -154,17 +162,21 @@ public final class Registration implements AutoCloseable {
   }
 
   /**
-   * Drains the instance, waits at most the window for its shards to move, and closes it. If the drain fails, as in an
-   * outage, this logs the error and still closes the instance.
+   * Drains the instance, waits for its shards to move, and closes it. This returns within the window, of which the last
+   * tenth is for closing, or within 2 s if the window is shorter. If the drain fails, as in an outage, this logs the
+   * error and still closes the instance, in the background if necessary.
    */
   public void drainAndClose(Duration window) {
+    Duration limit = Collections.max(List.of(window, STOP_TIME_MIN));
+    Deadline closedBy = Waits.after(limit);
+    Deadline drainedBy = Waits.after(limit.minus(limit.dividedBy(10)));
     try {
-      drain(window);
-      Waits.await(Waits.after(window), drained());
+      drain(window, Collections.min(List.of(Waits.until(drainedBy), calls.timeout)));
+      Waits.await(drainedBy.minimum(Waits.after(window)), drained());
     } catch (QuorateException error) {
       Log.LOGGER.log(Level.WARNING, "closing the instance " + id + " without a drain: " + error.getMessage());
     } finally {
-      close();
+      close(Collections.min(List.of(Waits.until(closedBy), calls.timeout)));
     }
   }
 
@@ -174,7 +186,11 @@ public final class Registration implements AutoCloseable {
    */
   @Override
   public void close() {
-    Waits.awaitQuietly(shards.isCalling() ? Duration.ZERO : calls.timeout, task.stop());
+    close(calls.timeout);
+  }
+
+  private void close(Duration limit) {
+    Waits.awaitQuietly(shards.isCalling() ? Duration.ZERO : limit, task.stop());
   }
 
   private int numberOf(String key) {
@@ -188,10 +204,11 @@ public final class Registration implements AutoCloseable {
     checkRegistered();
     var request = ReportRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
     request.addReports(report.setInstanceId(id));
+    long mark = registrar.reports.mark();
     if (calls.idempotent(RegistryGrpc.getReportMethod(), request.build()).getUnknown() > 0) {
       throw notRegistered();
     }
-    calls.loop.execute(() -> registrar.onReported(report.build()));
+    calls.loop.execute(() -> registrar.onReported(report.build(), mark));
   }
 
   /** The id may belong to a successor by now. */

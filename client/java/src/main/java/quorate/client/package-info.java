@@ -4,9 +4,10 @@
  *
  * <h2>Threads</h2>
  *
- * <p><b>Your callbacks never run on the thread that keeps the session, and never wait for those of another handle.</b>
- * A listener, a future's callback or a job gets a thread when it is due, and may block or call the client. Those of one
- * watch, cache or shard run in order. What a method reports before it returns, it reports on its caller's thread.
+ * <p><b>Your callbacks never run on the thread that keeps the session,</b> and may block or call the client. Listeners
+ * and futures' callbacks share a few threads, and get more when those block. A grant, a loss or a job gets a thread at
+ * once. The callbacks of one watch, cache or shard run in order. What a method reports before it returns, it reports on
+ * its caller's thread.
  * Whatever a callback throws costs only that call, but see {@link quorate.client.Watch}.
  *
  * <h2>The source</h2>

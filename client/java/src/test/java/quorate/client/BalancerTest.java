@@ -80,6 +80,20 @@ class BalancerTest extends RoutingFixture {
   }
 
   @Test
+  void theFirstCallFindsAnInstanceThatHasJustRegistered() throws Exception {
+    var instance = serve("a");
+    var caller = connect(settings(MEMBER));
+    for (int round = 0; round < 20; round++) {
+      var channel = channel(caller);
+      eventually(() -> channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE);
+      var registration = caller.register("web", instance);
+      assertEquals("a", call(channel));
+      channel.shutdownNow();
+      registration.close();
+    }
+  }
+
+  @Test
   void anIdleChannelUsesItsLastTableOnlyDuringAnOutage() throws Exception {
     var first = client.register("web", serve("a"));
     var channel = channel(connect(relayed()));

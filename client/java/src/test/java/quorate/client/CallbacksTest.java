@@ -7,11 +7,15 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import quorate.client.internal.concurrent.Waits;
 
 /** The application cannot stall its client. The table of libraries has the cases that all languages share. */
 class CallbacksTest extends ClusterFixture {
@@ -45,6 +49,24 @@ class CallbacksTest extends ClusterFixture {
     var all = nested.limit(6000).toList();
     relay.heal();
     assertTrue(all.stream().allMatch(each -> each.join().isPresent()));
+  }
+
+  @Test
+  void shortCallbacksShareAFewThreads() {
+    var threads = ConcurrentHashMap.<Thread>newKeySet();
+    Runnable query = () -> {
+      threads.add(Thread.currentThread());
+      Waits.await(Waits.after(Duration.ofMillis(20)));
+    };
+    // With a thread for each queued callback, a pool that all of them need would keep them all waiting.
+    var pool = new Semaphore(10, true);
+    var calls = Stream.generate(() -> client.existsAsync("/").thenRun(() -> {
+      pool.acquireUninterruptibly();
+      query.run();
+      pool.release();
+    }));
+    calls.limit(1000).toList().forEach(CompletableFuture::join);
+    assertTrue(threads.size() < 200, threads.size() + " threads");
   }
 
   @Test

@@ -42,6 +42,17 @@ class ClosingTest extends ClusterFixture {
   }
 
   @Test
+  void aDrainKeepsItsWindowInAnOutage() throws Exception {
+    // Waiting for this long would outlast the test's own timeout.
+    var holder = connect(relayed().timeout(Duration.ofMinutes(4)));
+    var registration = holder.register("web", instance("a", 1));
+    relay.cut();
+    registration.drainAndClose(Duration.ofSeconds(1));
+    relay.heal();
+    eventually(() -> client.instances("web").isEmpty());
+  }
+
+  @Test
   void closingEndsTheClientsThread() throws Exception {
     Thread thread = CompletableFuture.supplyAsync(Thread::currentThread, client.calls.loop).get();
     client.close();

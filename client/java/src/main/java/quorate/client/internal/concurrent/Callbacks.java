@@ -1,44 +1,73 @@
 package quorate.client.internal.concurrent;
 
+import io.grpc.Deadline;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 
 /**
  * Runs the application's code. Before a worker starts a callback, it recruits another worker for the rest of the queue.
- * So no callback waits for another to return, while short callbacks still share a few threads.
+ * Beyond the first few, a recruit starts only if callbacks have all but stopped completing. So a callback that blocks
+ * stalls no other, while short ones share a few threads however many are queued.
  *
  * <p>The queue has at most one entry for each handle, future and asynchronous call.
  */
 public final class Callbacks implements Executor {
   /** Beyond this many running callbacks of one kind, the others wait. */
   private static final int WORKERS_MAX = 4096;
-  /** A flood of events would start many workers that only compete for the processors, so their growth is paced. */
-  private static final int UNPACED_WORKERS = 4;
-  private static final Duration PACE = Duration.ofMillis(1);
+  /** More workers would only compete for the processors, or for whatever the callbacks share. */
+  private static final int USUAL_WORKERS = 12;
+  /** The usual workers count as blocked unless they complete a callback each in this time, on average. */
+  private static final Duration BLOCKED_AFTER = Duration.ofMillis(300);
   private static final ThreadLocal<Callbacks> CURRENT = new ThreadLocal<>();
 
-  /** Reports grants and losses, which are urgent. */
+  /** Reports grants and losses, which are too urgent to wait for any other callback. */
   public static final Callbacks HOLDERS = new Callbacks("quorate-holder", WORKERS_MAX);
-  public static final Callbacks LISTENERS = new Callbacks("quorate-listener", UNPACED_WORKERS);
-  private static final Callbacks RESULTS = new Callbacks("quorate-result", UNPACED_WORKERS);
+  public static final Callbacks LISTENERS = new Callbacks("quorate-listener", USUAL_WORKERS);
+  private static final Callbacks RESULTS = new Callbacks("quorate-result", USUAL_WORKERS);
+  private static int openClients;
 
-  private final Executor threads;
-  private final int unpacedWorkers;
+  private final ThreadPoolExecutor threads;
+  private final int usualWorkers;
   private final Queue<Runnable> queue = new ConcurrentLinkedQueue<>();
   private final AtomicInteger workers = new AtomicInteger();
+  private final AtomicLong completed = new AtomicLong();
+  /** There is one recruit at a time, and only it uses the next fields. */
   private final AtomicBoolean isRecruiting = new AtomicBoolean();
-  /** The new worker that is waiting out its pace, or null. */
-  private volatile Thread paced;
+  /** How many further recruits may start without waiting. */
+  private int vacancies;
+  /** The number of vacancies since a callback last completed, and the value of {@link #completed} at that time. */
+  private int vacanciesInStall;
+  private long completedAtStall;
+  /** The recruit that is waiting for a vacancy, or null. */
+  private volatile Thread waiting;
 
-  private Callbacks(String name, int unpacedWorkers) {
+  private Callbacks(String name, int usualWorkers) {
     threads = Threads.onDemand(name);
-    this.unpacedWorkers = unpacedWorkers;
+    this.usualWorkers = usualWorkers;
+  }
+
+  /** Keeps the threads that report a loss and that retry, for a client that may later be unable to start any. */
+  public static synchronized void reserveThreads() {
+    Waits.schedule(Duration.ZERO, () -> {});
+    HOLDERS.threads.setCorePoolSize(1);
+    HOLDERS.threads.prestartCoreThread();
+    openClients++;
+  }
+
+  /** Undoes one call of {@link #reserveThreads}. */
+  public static synchronized void releaseThreads() {
+    if (--openClients == 0) {
+      HOLDERS.threads.setCorePoolSize(0);
+    }
   }
 
   /** Returns where to complete this thread's asynchronous call: never in the queue that the caller may be blocking. */
@@ -67,35 +96,62 @@ public final class Callbacks implements Executor {
 
   private void recruit() {
     if (!queue.isEmpty() && workers.get() < WORKERS_MAX && isRecruiting.compareAndSet(false, true)) {
-      try {
-        threads.execute(this::work);
-      } catch (OutOfMemoryError noThread) {
-        // The session must go on. A running worker takes the queue, or the next callback tries again.
-        isRecruiting.set(false);
-      }
+      Threads.startWhenPossible(threads, this::work);
     }
   }
 
   private void work() {
     CURRENT.set(this);
-    if (workers.incrementAndGet() > unpacedWorkers) {
-      paced = Thread.currentThread();
-      LockSupport.parkNanos(PACE.toNanos());
-      paced = null;
-    }
+    awaitVacancy();
+    workers.incrementAndGet();
     isRecruiting.set(false);
     try {
       for (Runnable callback = queue.poll(); callback != null; callback = queue.poll()) {
         recruit();
         runGuarded(callback);
+        completed.incrementAndGet();
         // An interrupt that a callback has left behind would cancel the calls of the next one.
         Thread.interrupted();
       }
     } finally {
       workers.decrementAndGet();
-      // The flood is over, so the next callback need not wait for the pace.
-      LockSupport.unpark(paced);
+      // The queue is empty, so the recruit can take this worker's place.
+      LockSupport.unpark(waiting);
       recruit();
     }
+  }
+
+  private void awaitVacancy() {
+    // Vacancies lapse as soon as callbacks complete again.
+    if (completed.get() - completedAtStall >= usualWorkers) {
+      vacancies = 0;
+    }
+    waiting = Thread.currentThread();
+    while (vacancies == 0 && isCrowded()) {
+      long before = completed.get();
+      Deadline end = Waits.after(BLOCKED_AFTER);
+      while (!end.isExpired() && isCrowded()) {
+        LockSupport.parkNanos(end.timeRemaining(TimeUnit.NANOSECONDS));
+      }
+      if (end.isExpired()) {
+        openVacancies(completed.get() - before);
+      }
+    }
+    waiting = null;
+    vacancies = Math.max(0, vacancies - 1);
+  }
+
+  private boolean isCrowded() {
+    return workers.get() >= usualWorkers && !queue.isEmpty();
+  }
+
+  /** Replaces the blocked workers. Their number doubles while nothing completes, since thousands may be blocked. */
+  private void openVacancies(long completedInInterval) {
+    if (completed.get() != completedAtStall) {
+      completedAtStall = completed.get();
+      vacanciesInStall = 0;
+    }
+    vacancies = (int) Math.max(usualWorkers - completedInInterval, vacanciesInStall);
+    vacanciesInStall += vacancies;
   }
 }

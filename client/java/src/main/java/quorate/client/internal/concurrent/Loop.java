@@ -14,7 +14,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Runs the actions on a client's state one at a time, so that the state needs no locks. It never blocks, and runs no
- * listener. Its own thread starts and ends on demand, so a handle can still be closed after its client.
+ * listener. Its own thread lasts while the client is open, because a process may be unable to start another.
+ * Afterwards it starts and ends on demand, so a handle can still be closed after its client.
  */
 public final class Loop implements Executor {
   /** Timers and I/O get a turn after this many actions. */
@@ -29,7 +30,6 @@ public final class Loop implements Executor {
 
   public Loop() {
     thread.setKeepAliveTime(1, TimeUnit.SECONDS);
-    thread.allowCoreThreadTimeOut(true);
     thread.setRemoveOnCancelPolicy(true);
   }
 
@@ -37,6 +37,11 @@ public final class Loop implements Executor {
   public void execute(Runnable action) {
     actions.add(action);
     wake();
+  }
+
+  /** Lets the thread end whenever it is idle. */
+  public void close() {
+    thread.allowCoreThreadTimeOut(true);
   }
 
   /** Runs later actions on another thread. The loop's own thread keeps the timers. */

@@ -20,6 +20,10 @@ public final class Waits {
     return Deadline.after(TimeUnit.NANOSECONDS.convert(duration), TimeUnit.NANOSECONDS);
   }
 
+  public static Duration until(Deadline deadline) {
+    return Duration.ofNanos(deadline.timeRemaining(TimeUnit.NANOSECONDS));
+  }
+
   public static Deadline never() {
     return Deadline.after(Long.MAX_VALUE, TimeUnit.NANOSECONDS);
   }

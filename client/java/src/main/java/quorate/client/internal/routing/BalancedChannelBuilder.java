@@ -11,10 +11,12 @@ import java.util.function.Consumer;
 final class BalancedChannelBuilder extends ForwardingChannelBuilder2<BalancedChannelBuilder> {
   private final ManagedChannelBuilder<?> delegate;
   private final Consumer<String> warnOnce;
+  private final Standbys standbys;
 
-  BalancedChannelBuilder(ManagedChannelBuilder<?> delegate, Consumer<String> warnOnce) {
+  BalancedChannelBuilder(ManagedChannelBuilder<?> delegate, Consumer<String> warnOnce, Standbys standbys) {
     this.delegate = delegate;
     this.warnOnce = warnOnce;
+    this.standbys = standbys;
   }
 
   @Override
@@ -40,7 +42,7 @@ final class BalancedChannelBuilder extends ForwardingChannelBuilder2<BalancedCha
   public ManagedChannel build() {
     ManagedChannel channel = super.build();
     // The first call may come during an outage, when it is too late to ask for the instances.
-    channel.getState(true);
+    standbys.start(channel);
     return channel;
   }
 

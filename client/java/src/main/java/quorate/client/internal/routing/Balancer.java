@@ -20,6 +20,7 @@ final class Balancer extends LoadBalancer {
   private final Router router;
   private final Map<Target, Dialer> dialers = new ConcurrentHashMap<>();
   private final Set<Dialer> unconnected = new HashSet<>();
+  private volatile boolean isStandby;
 
   private Balancer(Helper helper) {
     this.helper = helper;
@@ -38,6 +39,7 @@ final class Balancer extends LoadBalancer {
       }
     }
     targets.values().forEach(target -> connect(target, update));
+    isStandby = update.isStandby();
     wakeCalls.run();
     return Status.OK;
   }
@@ -70,6 +72,9 @@ final class Balancer extends LoadBalancer {
     helper.updateBalancingState(state(), new SubchannelPicker() {
       @Override
       public PickResult pickSubchannel(PickSubchannelArgs args) {
+        if (isStandby) {
+          return PickResult.withNoResult();
+        }
         RoutedCall call = args.getCallOptions().getOption(RoutedCall.OPTION);
         Status admission = call.admit(router, args);
         return admission.isOk() ? pick(call) : PickResult.withDrop(admission);

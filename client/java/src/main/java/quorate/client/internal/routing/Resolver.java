@@ -12,6 +12,7 @@ import io.grpc.Status;
 import io.grpc.StatusOr;
 import io.grpc.SynchronizationContext;
 import java.net.URI;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -37,9 +38,12 @@ public final class Resolver extends NameResolver {
     LoadBalancerRegistry.getDefaultRegistry().register(new Balancer.Provider());
   }
 
-  /** What the balancer needs. {@code groups} has the addresses that are known, by instance id. */
+  /**
+   * What the balancer needs. {@code groups} has the addresses that are known, by instance id. No call may
+   * use a standby.
+   */
   record Update(Routes routes, CallerSettings options, Function<RoutingTarget, InstanceSecurity> securities,
-      Map<String, EquivalentAddressGroup> groups, Addresses addresses) {}
+      Map<String, EquivalentAddressGroup> groups, Addresses addresses, boolean isStandby) {}
 
   private final RouteFeeds feeds;
   private final ServiceName name;
@@ -47,6 +51,7 @@ public final class Resolver extends NameResolver {
   private final IdentityFilter filter;
   /** The channel's last table, or null. gRPC replaces the resolver of a channel that goes idle. */
   private final AtomicReference<Routes> lastRoutes;
+  private final Standbys standbys;
   private final SynchronizationContext context;
   private final Runnable onChange;
   private final Addresses addresses;
@@ -57,12 +62,13 @@ public final class Resolver extends NameResolver {
   private boolean isRefreshOverdue;
 
   private Resolver(RouteFeeds feeds, ServiceName name, CallerSettings options, IdentityFilter filter,
-      AtomicReference<Routes> lastRoutes, Args args) {
+      AtomicReference<Routes> lastRoutes, Standbys standbys, Args args) {
     this.feeds = feeds;
     this.name = name;
     this.options = options;
     this.filter = filter;
     this.lastRoutes = lastRoutes;
+    this.standbys = standbys;
     context = args.getSynchronizationContext();
     onChange = new Coalesced(context, this::publish);
     addresses = new Addresses(context, onChange);
@@ -78,10 +84,11 @@ public final class Resolver extends NameResolver {
     ServiceName name = ServiceName.parse(target.substring(PREFIX.length()), namespace);
     var filter = new IdentityFilter(feeds, name);
     var lastRoutes = new AtomicReference<Routes>();
+    var standbys = new Standbys();
     var factory = new Factory() {
       @Override
       public NameResolver newNameResolver(URI uri, Args args) {
-        return new Resolver(feeds, name, options, filter, lastRoutes, args);
+        return new Resolver(feeds, name, options, filter, lastRoutes, standbys, args);
       }
 
       @Override
@@ -95,13 +102,13 @@ public final class Resolver extends NameResolver {
     ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(target, credentials)
         .nameResolverFactory(factory)
         .defaultLoadBalancingPolicy(Balancer.NAME)
-        .intercept(ResendingCall.interceptor(options.isIdempotent()))
+        .intercept(ResendingCall.interceptor(options.isIdempotent()), standbys)
         // An idle channel stops following the service, and so meets an outage with an old table. 30 days mean never.
         .idleTimeout(30, TimeUnit.DAYS);
     if (options.credentials() != null) {
       builder.addTransportFilter(filter);
     }
-    return new BalancedChannelBuilder(builder, feeds::warnOnce);
+    return new BalancedChannelBuilder(builder, feeds::warnOnce, standbys);
   }
 
   @Override
@@ -112,11 +119,25 @@ public final class Resolver extends NameResolver {
   @Override
   public void start(Listener2 listener) {
     this.listener = listener;
-    feed = feeds.subscribe(name, options.zone(), onChange);
+    follow(standbys.tryAdd(this), feeds.refreshTimeout(false));
+  }
+
+  /** Replaces the standby table. Any thread may call this. */
+  void onFirstCall() {
+    context.execute(() -> {
+      if (feed != null) {
+        feeds.unsubscribe(feed, onChange);
+        follow(false, feeds.refreshTimeout(true));
+      }
+    });
+  }
+
+  private void follow(boolean isStandby, Duration refreshTimeout) {
+    feed = feeds.subscribe(new RouteFeed.Key(name, options.zone(), isStandby), onChange);
     onChange.run();
-    if (lastRoutes.get() != null) {
+    if (lastRoutes.get() != null && !isStandby) {
       Runnable overdue = () -> context.execute(this::onRefreshOverdue);
-      Waits.schedule(feeds.refreshTimeout(), () -> Threads.BLOCKING.execute(overdue));
+      Waits.schedule(refreshTimeout, () -> Threads.BLOCKING.execute(overdue));
     }
   }
 
@@ -127,6 +148,7 @@ public final class Resolver extends NameResolver {
 
   @Override
   public void shutdown() {
+    standbys.remove(this);
     if (feed != null) {
       feeds.unsubscribe(feed, onChange);
       feed = null;
@@ -178,7 +200,7 @@ public final class Resolver extends NameResolver {
       return;
     }
     hasPublished = true;
-    var update = new Update(routes, options, securities, groups, addresses);
+    var update = new Update(routes, options, securities, groups, addresses, feed.key.isStandby());
     listener.onResult(ResolutionResult.newBuilder()
         .setAddressesOrError(StatusOr.fromValue(members))
         .setAttributes(Attributes.newBuilder().set(UPDATE, update).build())

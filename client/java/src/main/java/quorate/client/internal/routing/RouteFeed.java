@@ -25,7 +25,8 @@ import quorate.client.v1.WatchShardsRequest;
 
 /** Keeps the {@link Routes} of one service current, and keeps the last ones during an outage. */
 public final class RouteFeed {
-  record Key(ServiceName name, String zone) {}
+  /** A standby feed serves channels that have made no call yet. */
+  record Key(ServiceName name, String zone, boolean isStandby) {}
 
   final Key key;
   final List<Runnable> listeners = new CopyOnWriteArrayList<>();

@@ -12,6 +12,9 @@ import quorate.client.internal.transport.Connection;
 
 /** The routing tables that a client follows. All channels and {@code Service}s of one service and zone share one. */
 public final class RouteFeeds {
+  /** A standby's table lacks only the latest changes, so a call does not wait long for a member that may be frozen. */
+  private static final Duration STANDBY_TIMEOUT = Duration.ofMillis(400);
+
   private final Calls calls;
   private final Map<RouteFeed.Key, RouteFeed> feeds = new HashMap<>();
   private final Set<String> warnings = ConcurrentHashMap.newKeySet();
@@ -21,8 +24,12 @@ public final class RouteFeeds {
   }
 
   /** Returns the feed, which runs {@code listener} after each later change or error. The listener must not block. */
-  public synchronized RouteFeed subscribe(ServiceName name, String zone, Runnable listener) {
-    var feed = feeds.computeIfAbsent(new RouteFeed.Key(name, zone), key -> new RouteFeed(calls, key, this::warnOnce));
+  public RouteFeed subscribe(ServiceName name, String zone, Runnable listener) {
+    return subscribe(new RouteFeed.Key(name, zone, false), listener);
+  }
+
+  synchronized RouteFeed subscribe(RouteFeed.Key key, Runnable listener) {
+    var feed = feeds.computeIfAbsent(key, absent -> new RouteFeed(calls, key, this::warnOnce));
     feed.listeners.add(listener);
     return feed;
   }
@@ -34,9 +41,12 @@ public final class RouteFeeds {
     }
   }
 
-  /** Returns how long a caller that has an old table should wait for the current one. */
-  Duration refreshTimeout() {
-    return calls.connection.fault() == null ? Connection.timeoutFor(calls.ttl) : Duration.ZERO;
+  /** Returns how long a caller should wait for a new table, if it has a standby's or an old one. */
+  Duration refreshTimeout(boolean hasStandby) {
+    if (calls.connection.fault() != null) {
+      return Duration.ZERO;
+    }
+    return hasStandby ? STANDBY_TIMEOUT : Connection.timeoutFor(calls.ttl);
   }
 
   void warnOnce(String warning) {

@@ -8,6 +8,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Callbacks;
 import quorate.client.internal.concurrent.Loop;
 import quorate.client.internal.concurrent.Waits;
 import quorate.client.internal.transport.Calls;
@@ -51,7 +52,9 @@ public final class Session {
   /** Changes whenever a stream or a connection ends, which cancels the steps that were planned for it. */
   private long generation;
   private long frames;
-  private long bytesAtProgress;
+  /** What the connection had received at the last frame, or when the client last stayed with its member. */
+  private long bytesAtFrame;
+  private boolean isSeeking;
   private int refusals;
   private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
   private Future<?> release = extension;
@@ -61,6 +64,7 @@ public final class Session {
   private boolean isClosed;
 
   public Session(Calls calls) {
+    Callbacks.reserveThreads();
     this.calls = calls;
     connection = calls.connection;
     state = new SessionState(calls.ttl, new Random(), this::wake, calls.retryLog::report);
@@ -106,6 +110,15 @@ public final class Session {
     return Duration.ofNanos(state.remaining(now()));
   }
 
+  /** Returns the last time at which the previous stream is known to have worked. It changes with each new stream. */
+  public long resumedFrom() {
+    return state.resumedFrom();
+  }
+
+  public Duration since(long time) {
+    return Duration.ofNanos(now() - time);
+  }
+
   /** Returns why the client has no working session. */
   public Optional<QuorateException> fault() {
     return Optional.ofNullable(connection.fault()).or(() -> Optional.ofNullable(readOnly));
@@ -114,6 +127,9 @@ public final class Session {
   /** Ends the session and the connection. During an outage, the session is left to expire. */
   public CompletableFuture<Void> close() {
     var release = lease().filter(open -> connection.isOpen()).map(ReleaseRequest.newBuilder()::setLease);
+    if (!isClosed) {
+      Callbacks.releaseThreads();
+    }
     isClosed = true;
     timer.cancel(false);
     detach(Errors.closed());
@@ -154,8 +170,9 @@ public final class Session {
       extend(now);
     }
     checkMember(now);
+    seekIfOverdue(now);
     connection.refreshCredential(this::applyCredential);
-    wakeAt(state.nextDeadline(connection.isOpen()), now);
+    wakeAt(Math.min(state.nextDeadline(connection.isOpen()), isSeeking ? SessionState.NEVER : state.seekAt()), now);
   }
 
   /** Only moves the timer forward. A needless step is cheaper than a new timer for each request. */
@@ -177,6 +194,7 @@ public final class Session {
     long opened = generation;
     streamCredential = connection.credential();
     frames = 0;
+    bytesAtFrame = connection.receivedBytes();
     stream = connection.call(SessionGrpc.getOpenMethod(), state.connect(now()), null, this::onFrame);
     stream.then(none -> {}, error -> {
       if (generation == opened) {
@@ -199,7 +217,7 @@ public final class Session {
     if (frames++ % FRAME_CREDIT == 0) {
       stream.request(FRAME_CREDIT);
     }
-    bytesAtProgress = connection.receivedBytes();
+    bytesAtFrame = connection.receivedBytes();
     state.onFrame(frame, now());
     if (frame.hasConnected()) {
       refusals = 0;
@@ -230,6 +248,7 @@ public final class Session {
 
   private void detach(QuorateException reason) {
     generation++;
+    stopSeeking();
     if (stream != null) {
       stream.cancel();
       stream = null;
@@ -241,14 +260,22 @@ public final class Session {
   /** Renews the session beside its stream, on which a heartbeat can wait behind megabytes of data. */
   private void extend(long now) {
     state.onExtending(now);
-    Optional<Lease> extended = lease();
-    var request = ExtendRequest.newBuilder().setLease(extended.orElseThrow()).build();
-    extension = connection.call(LocksGrpc.getExtendMethod(), request, Waits.after(ttl()), null).result.thenRun(() -> {
-      if (extended.equals(lease())) {
-        state.onRenewed(now, now());
+    var request = ExtendRequest.newBuilder().setLease(lease().orElseThrow()).build();
+    Runnable onRenewed = onRenewing();
+    var call = connection.call(LocksGrpc.getExtendMethod(), request, Waits.after(ttl()), null);
+    extension = call.result.thenRun(onRenewed);
+  }
+
+  /** Returns the action that records the success of a renewal that is sent now. */
+  private Runnable onRenewing() {
+    long sentAt = now();
+    Optional<Lease> renewed = lease();
+    return () -> {
+      if (renewed.equals(lease())) {
+        state.onRenewed(sentAt, now());
         wake();
       }
-    });
+    };
   }
 
   /** Other clients must not wait for this one's large writes. If this fails, the release on the stream applies. */
@@ -260,20 +287,41 @@ public final class Session {
   }
 
   private void checkMember(long now) {
-    if (connection.receivedBytes() - bytesAtProgress >= BUSY_BYTES) {
-      bytesAtProgress = connection.receivedBytes();
-      state.onProgress(now);
-    }
-    if (now >= state.stalledAt()) {
-      connection.replace(new QuorateException(Kind.UNAVAILABLE, "the member did not answer a heartbeat in time"));
-    } else if (now >= state.checkAt()) {
+    if (now >= state.checkAt()) {
       releaseBesideStream();
       state.onChecking();
-      connection.check(ttl(), unlessDetached(() -> {
+      connection.check(ttl(), state.pipeline::uploadTime, unlessDetached(() -> {
         state.onHealthy(now());
         wake();
       }));
     }
+  }
+
+  /** A health check cannot show that renewals have stopped, because a member may be slow to notice a partition. */
+  private void seekIfOverdue(long now) {
+    if (now < state.seekAt()) {
+      stopSeeking();
+    } else if (!isSeeking) {
+      isSeeking = true;
+      connection.seek(state.renewableLease(), ttl(), this::onRenewing, this::shouldMove);
+    }
+  }
+
+  private void stopSeeking() {
+    if (isSeeking) {
+      isSeeking = false;
+      connection.stopSeeking();
+    }
+  }
+
+  /** Stays during a large transfer, which a new stream would start again, and so might never finish. */
+  private boolean shouldMove() {
+    isSeeking = false;
+    boolean isSending = state.onSought(now());
+    boolean isReceiving = connection.receivedBytes() - bytesAtFrame >= BUSY_BYTES;
+    bytesAtFrame = connection.receivedBytes();
+    wake();
+    return !isSending && !isReceiving;
   }
 
   /** Replaces a stream whose credential is outdated, because it keeps the rights with which it was opened. */

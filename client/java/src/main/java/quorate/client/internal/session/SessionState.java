@@ -24,13 +24,17 @@ import quorate.client.v1.ServerMessage;
 final class SessionState {
   /** Later than any time, and small enough to add a duration to. */
   static final long NEVER = Long.MAX_VALUE / 2;
-  private static final long HEARTBEAT_INTERVAL_MAX = Duration.ofSeconds(10).toNanos();
-  /** A restored cluster waits this long for earlier holders, so no renewal may promise more. */
+  private static final int HEARTBEATS_PER_TTL = 4;
+  /** Only a heartbeat reveals a frozen member to an idle client, so a long TTL does not space them out. */
+  private static final long HEARTBEAT_INTERVAL_MAX = Duration.ofMillis(2500).toNanos();
+  /** All clients round a heartbeat's time down to one of this many moments in each interval. */
+  private static final int SLOTS_PER_INTERVAL = 5;
+  /** A restored cluster waits at most this long for earlier holders, so no renewal may promise more. */
   private static final long VALIDITY_MAX = Duration.ofSeconds(30).toNanos();
+  /** How late a response may be before the client probes its member. */
   private static final long LATE = Duration.ofMillis(400).toNanos();
+  /** How long a stream may owe an acknowledgement although the session is renewed beside it. */
   private static final long STALLED = Duration.ofSeconds(10).toNanos();
-  /** A heartbeat can wait behind a large value, which a new stream would only have to send again. */
-  private static final long STALLED_BEHIND_BULK = Duration.ofSeconds(60).toNanos();
 
   enum Phase { DETACHED, CONNECTING, ATTACHED, READ_ONLY }
 
@@ -53,9 +57,15 @@ final class SessionState {
   private long heartbeatSentAt = NEVER;
   /** When the successor of the last acknowledged heartbeat is, or was, due. */
   private long heartbeatDueAt;
+  /** When the last acknowledged heartbeat was sent: on any stream, and on the one before the attached one. */
+  private long acknowledgedAt;
+  private long resumedFrom;
   private boolean wasPrompt;
-  private long receivedAt;
+  /** When the stream began, or last delivered a reply. Events also arrive if only requests are lost. */
+  private long respondedAt;
   private long extendedAt;
+  /** When the client last found another member, whether or not it moved there. */
+  private long soughtAt;
   /** When the member was last known to be healthy, or {@link #NEVER} during a check. */
   private long checkedAt;
 
@@ -74,6 +84,11 @@ final class SessionState {
     return Optional.ofNullable(lease);
   }
 
+  /** Returns the lease, unless the client's credential is refused, in which case it must lose its locks. */
+  Optional<Lease> renewableLease() {
+    return lease().filter(open -> !isCredentialRefused);
+  }
+
   /** Returns the TTL that the cluster has granted, or else the requested one. */
   Duration ttl() {
     Lease current = lease;
@@ -82,6 +97,10 @@ final class SessionState {
 
   long remaining(long now) {
     return Math.max(0, validUntil - now);
+  }
+
+  long resumedFrom() {
+    return resumedFrom;
   }
 
   boolean isServing() {
@@ -97,7 +116,7 @@ final class SessionState {
   ClientFrame connect(long now) {
     phase = Phase.CONNECTING;
     heartbeatSentAt = now;
-    receivedAt = now;
+    respondedAt = now;
     checkedAt = now;
     // An emptied cluster would never reach a last zxid. None is needed, because all reads are linearizable.
     var connect = Connect.newBuilder().setTimeoutMs((int) requestedTtl.toMillis());
@@ -136,7 +155,6 @@ final class SessionState {
   }
 
   void onFrame(ServerFrame frame, long now) {
-    onProgress(now);
     owesReceipt |= frame.getNeedsReceipt();
     if (frame.hasConnected()) {
       onConnected(frame.getConnected(), now);
@@ -156,11 +174,6 @@ final class SessionState {
       }
     }
     watches.onFrameEnd();
-  }
-
-  /** Records that the stream has delivered something, if only part of a frame. */
-  void onProgress(long now) {
-    receivedAt = now;
   }
 
   void detach(QuorateException reason) {
@@ -190,7 +203,7 @@ final class SessionState {
 
   /** Returns when the next timer is due. A renewal beside the stream needs a connection. */
   long nextDeadline(boolean isConnected) {
-    long ofStream = Math.min(heartbeatAt(), Math.min(checkAt(), stalledAt()));
+    long ofStream = Math.min(heartbeatAt(), checkAt());
     long ofSession = Math.min(validUntil == 0 ? NEVER : validUntil, isConnected ? extensionAt() : NEVER);
     return Math.min(Math.min(ofStream, ofSession), pipeline.nextDeadline());
   }
@@ -213,9 +226,23 @@ final class SessionState {
     checkedAt = now;
   }
 
-  /** Returns when to give the stream up, even if its member is healthy. */
-  long stalledAt() {
-    return Math.max(heartbeatSentAt, receivedAt) + (pipeline.isSendingBulk() ? STALLED_BEHIND_BULK : STALLED);
+  /** Returns when to look for a better member, even if this one passes its health checks. */
+  long seekAt() {
+    long stalledAt = Math.max(heartbeatSentAt, soughtAt) + STALLED;
+    // Without a valid session, no lock is at stake, and a move would only restart a slow attempt to attach.
+    if (heartbeatSentAt >= validUntil && phase == Phase.CONNECTING) {
+      return stalledAt;
+    }
+    // The other half of the validity remains for the move. The member first gets the time to respond.
+    long overdueAt = Math.max(validUntil - validity(), soughtAt) + validity() / 2;
+    return Math.min(stalledAt, Math.max(overdueAt, heartbeatSentAt + heartbeatInterval() / 2));
+  }
+
+  /** Records that another member has responded. Returns whether this client's own upload explains the delay. */
+  boolean onSought(long now) {
+    soughtAt = now;
+    // A few small requests explain no delay.
+    return pipeline.uploadTime().toNanos() > Math.max(LATE, now - Math.max(respondedAt, pipeline.waitingSince()));
   }
 
   /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */
@@ -230,7 +257,7 @@ final class SessionState {
   /** Counts the validity from when a renewal was sent, because the cluster's timer cannot have started earlier. */
   void onRenewed(long sentAt, long now) {
     checkValidity(now);
-    long until = sentAt + Math.min(ttlNanos() / 40 * 39, VALIDITY_MAX);
+    long until = sentAt + validity();
     if (lease != null && until > Math.max(now, validUntil)) {
       boolean hadLapsed = validUntil == 0;
       validUntil = until;
@@ -254,6 +281,7 @@ final class SessionState {
 
   private void attach(Connected connected) {
     phase = Phase.ATTACHED;
+    resumedFrom = acknowledgedAt;
     var session = Lease.newBuilder().setSessionId(connected.getSessionId()).setPassword(connected.getPassword());
     lease = session.setTtlMs(connected.getTimeoutMs()).build();
     pipeline.onResumed(connected.getLastAppliedWrite());
@@ -266,6 +294,7 @@ final class SessionState {
   }
 
   private void onReply(Reply reply, long now) {
+    respondedAt = now;
     lastZxid = Math.max(lastZxid, reply.getZxid());
     pipeline.onReply(reply, now);
     if (reply.hasError()) {
@@ -279,9 +308,10 @@ final class SessionState {
       return;
     }
     heartbeatSentAt = NEVER;
-    long interval = Math.min(ttlNanos() / 4, HEARTBEAT_INTERVAL_MAX);
+    acknowledgedAt = sentAt;
+    long interval = heartbeatInterval();
     // All clients round alike, so that their heartbeats share quorum rounds.
-    heartbeatDueAt = sentAt + interval - (sentAt + interval) % (interval / 5);
+    heartbeatDueAt = sentAt + interval - (sentAt + interval) % (interval / SLOTS_PER_INTERVAL);
     onRenewed(sentAt, now);
   }
 
@@ -294,6 +324,15 @@ final class SessionState {
       validUntil = 0;
       claims.onLapsed();
     }
+  }
+
+  private long heartbeatInterval() {
+    return Math.min(ttlNanos() / HEARTBEATS_PER_TTL, HEARTBEAT_INTERVAL_MAX);
+  }
+
+  /** Leaves holders a tenth of the TTL to stop, because the leader expires the session after 43/40 of it. */
+  private long validity() {
+    return Math.min(ttlNanos() / 40 * 39, VALIDITY_MAX);
   }
 
   private long ttlNanos() {

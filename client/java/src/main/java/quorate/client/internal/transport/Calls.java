@@ -34,17 +34,17 @@ public final class Calls {
 
   /** Does the same without blocking. The result completes on the loop. */
   public <Q, R> Pending<R> idempotentAsync(MethodDescriptor<Q, R> method, Q request) {
-    return new Attempts<>(method, Repeat.READ).start(request);
+    return new Attempts<>(method, Repeat.READ, timeout).start(request);
   }
 
-  /** Does the same as {@link #idempotent}, but reports a lost response as an unknown outcome. */
-  public <Q, R> R idempotentWrite(MethodDescriptor<Q, R> method, Q request) {
-    return await(() -> new Attempts<>(method, Repeat.IDEMPOTENT_WRITE).start(request));
+  /** Does the same as {@link #idempotent} within {@code limit}, but reports a lost response as an unknown outcome. */
+  public <Q, R> R idempotentWrite(MethodDescriptor<Q, R> method, Q request, Duration limit) {
+    return await(() -> new Attempts<>(method, Repeat.IDEMPOTENT_WRITE, limit).start(request));
   }
 
   /** Waits for a channel, and sends a request once. */
   public <Q, R> R once(MethodDescriptor<Q, R> method, Q request) {
-    return await(() -> new Attempts<>(method, Repeat.NEVER).start(request));
+    return await(() -> new Attempts<>(method, Repeat.NEVER, timeout).start(request));
   }
 
   /** Starts a request unless the caller is cancelled, and waits for its result. */
@@ -56,16 +56,17 @@ public final class Calls {
   private final class Attempts<Q, R> extends Pending<R> {
     private final MethodDescriptor<Q, R> method;
     private final Repeat repeat;
-    private final Deadline deadline = Waits.after(timeout);
+    private final Deadline deadline;
     private Rpc<Q, R> rpc;
 
-    Attempts(MethodDescriptor<Q, R> method, Repeat repeat) {
+    Attempts(MethodDescriptor<Q, R> method, Repeat repeat, Duration limit) {
       this.method = method;
       this.repeat = repeat;
+      deadline = Waits.after(limit);
     }
 
     Pending<R> start(Q request) {
-      var timer = loop.schedule(timeout, this::timeOut);
+      var timer = loop.schedule(Waits.until(deadline), this::timeOut);
       result.whenComplete((response, error) -> timer.cancel(false));
       loop.execute(() -> send(request));
       return this;

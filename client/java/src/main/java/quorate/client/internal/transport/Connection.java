@@ -1,6 +1,7 @@
 package quorate.client.internal.transport;
 
 import io.grpc.CallOptions;
+import io.grpc.Channel;
 import io.grpc.Deadline;
 import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
@@ -8,26 +9,36 @@ import java.time.Duration;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.function.Supplier;
 import quorate.client.ConnectionState;
 import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
 import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.v1.ExtendRequest;
+import quorate.client.v1.ExtendResponse;
+import quorate.client.v1.Lease;
 import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.SessionGrpc;
 
 /**
  * Keeps one channel to a healthy member, and starts calls on it.
  *
- * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session checks the member, and after
- * any failure has the channel replaced, which makes all its calls fail over.
+ * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session has the member probed when a response
+ * is late, and a better one sought when renewals stop. Replacing the channel makes all its calls fail over.
  */
 public final class Connection {
   /** A member serves 4,096 calls on a connection. Streams leave some to unary calls, and both leave some to upkeep. */
   private static final int STREAMS_MAX = 3584;
   private static final int CALLS_MAX = 3968;
+  private static final Duration SILENCE_MIN = Duration.ofSeconds(1);
+  private static final Duration SILENCE_MAX = Duration.ofSeconds(2);
   private static final Set<MethodDescriptor<?, ?>> UPKEEP =
       Set.of(SessionGrpc.getOpenMethod(), LocksGrpc.getExtendMethod(), LocksGrpc.getReleaseMethod());
 
@@ -57,7 +68,7 @@ public final class Connection {
 
   /** Returns how long a member may be silent. A session must outlast that, an election and a new connection. */
   public static Duration timeoutFor(Duration ttl) {
-    return Duration.ofMillis(Math.max(1000, Math.min(ttl.toMillis() / 5, 8000)));
+    return Duration.ofMillis(Math.max(SILENCE_MIN.toMillis(), Math.min(ttl.toMillis() / 5, SILENCE_MAX.toMillis())));
   }
 
   public void start(Runnable onOpened, Consumer<QuorateException> onLost) {
@@ -96,13 +107,40 @@ public final class Connection {
   }
 
   /** Checks the member's health, and replaces the channel unless it is good. */
-  public void check(Duration ttl, Runnable onHealthy) {
+  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onHealthy) {
     ManagedChannel checked = channel;
-    health.run(checked, timeoutFor(ttl)).then(serving -> onHealthy.run(), error -> {
+    health.run(checked, timeoutFor(ttl), uploadTime).then(serving -> onHealthy.run(), error -> {
       if (channel == checked) {
         replace(error);
       }
     });
+  }
+
+  /**
+   * Opens further channels beside the current one, until one has renewed the lease or has shown in another way that its
+   * member reaches a quorum. That one replaces the current channel, if {@code shouldMove} then agrees.
+   * {@code onRenewing} is called as each renewal is sent, and its result if that succeeds.
+   */
+  public void seek(Optional<Lease> lease, Duration ttl, Supplier<Runnable> onRenewing, BooleanSupplier shouldMove) {
+    Function<Channel, CompletableFuture<?>> prove = other -> lease.isEmpty()
+        ? CompletableFuture.completedFuture(null)
+        : renew(other, lease.get(), ttl, onRenewing.get());
+    dialer.start(Duration.ZERO, prove, found -> {
+      if (shouldMove.getAsBoolean()) {
+        record(new QuorateException(Kind.UNAVAILABLE, "the member does not renew the session"));
+        drop(ConnectionState.RECONNECTING);
+        use(found);
+      } else {
+        found.channel().shutdownNow();
+      }
+    }, error -> {});
+  }
+
+  /** Ends a {@link #seek}, because the current member has caught up. */
+  public void stopSeeking() {
+    if (channel != null) {
+      dialer.stop();
+    }
   }
 
   /** Starts a call, which fails at once and without effect if there is no channel. The deadline may be null. */
@@ -154,7 +192,6 @@ public final class Connection {
   /** Records a prompt acknowledgement of a heartbeat, after which the next failover starts without a backoff. */
   public void onStable() {
     failures = 0;
-    health.resetTimeout();
   }
 
   public void replace(QuorateException reason) {
@@ -169,15 +206,34 @@ public final class Connection {
     fault = Errors.closed();
     drop(ConnectionState.CLOSED);
     dialer.close();
+    loop.close();
     endPauses();
   }
 
   private void dial(Duration delay) {
-    dialer.start(delay, found -> {
-      channel = found;
-      onOpened.run();
-      endPauses();
-    }, this::record);
+    dialer.start(delay, healthy -> CompletableFuture.completedFuture(null), this::use, this::record);
+  }
+
+  private void use(MemberDialer.Found found) {
+    dialer.onUsed(found);
+    channel = found.channel();
+    onOpened.run();
+    endPauses();
+  }
+
+  private CompletableFuture<Void> renew(Channel other, Lease lease, Duration ttl, Runnable onRenewed) {
+    var rpc = new Rpc<ExtendRequest, ExtendResponse>(loop);
+    var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(Waits.after(ttl));
+    rpc.start(other, LocksGrpc.getExtendMethod(), options, ExtendRequest.newBuilder().setLease(lease).build(), null);
+    return rpc.result.handle((response, error) -> {
+      if (error == null) {
+        onRenewed.run();
+      } else if (Errors.from(error).kind() != Kind.SESSION_EXPIRED) {
+        // That error, which a session without nodes gets too, also comes from a quorum.
+        throw Errors.from(error);
+      }
+      return null;
+    });
   }
 
   private void record(QuorateException error) {

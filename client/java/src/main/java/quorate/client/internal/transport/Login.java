@@ -11,8 +11,8 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.concurrent.Executor;
-import quorate.client.internal.concurrent.Callbacks;
 import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.concurrent.Threads;
 import quorate.client.internal.concurrent.Waits;
 
 /** Sends a token or a password with each call. A file is read again regularly, so that a renewal applies. */
@@ -50,7 +50,7 @@ public final class Login extends CallCredentials {
   void refresh(Runnable onRead) {
     if (file != null && nextRead.isExpired()) {
       nextRead = Waits.never();
-      Callbacks.LISTENERS.execute(() -> {
+      Threads.URGENT.execute(() -> {
         read();
         onRead.run();
       });
@@ -64,7 +64,7 @@ public final class Login extends CallCredentials {
       }
     } catch (IOException | IllegalArgumentException error) {
       // The file may be missing or empty while it is rewritten.
-      Log.LOGGER.log(Level.DEBUG, "keeping the previous credential", error);
+      Log.later(Level.DEBUG, "keeping the previous credential", error);
     }
     nextRead = Waits.after(READ_INTERVAL);
   }

@@ -3,6 +3,7 @@ package quorate.client.internal.transport;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ChannelCredentials;
+import io.grpc.Deadline;
 import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
 import io.grpc.ManagedChannelBuilder;
@@ -21,6 +22,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import javax.net.ssl.SSLException;
 import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
@@ -38,11 +40,16 @@ public final class MemberDialer {
   /** The time for one attempt to each address. Further attempts get less, which limits their number. */
   private static final Duration LONG_ATTEMPT = Duration.ofMinutes(2);
   private static final Duration SHORT_ATTEMPT = Duration.ofSeconds(4);
+  /** If this many attempts are slow, the cause is probably an overload, to which further ones would add. */
+  private static final int QUICK_ATTEMPTS = 6;
+  private static final Duration OVERLOAD_STAGGER = Duration.ofSeconds(2);
 
   /** Loads the TLS settings. It runs for each connection, so that renewed certificates apply. */
   public interface Security {
     ChannelCredentials load() throws IOException;
   }
+
+  record Found(MemberHost address, ManagedChannel channel) {}
 
   final ReceivedBytes received = new ReceivedBytes();
   private final Loop loop;
@@ -50,7 +57,8 @@ public final class MemberDialer {
   private final Security security;
   private final Consumer<ManagedChannelBuilder<?>> configure;
   private Search search;
-  private boolean hasConnected;
+  /** The member that the client uses, or has used last. Null before the first connection. */
+  private MemberHost used;
   /** Null until a channel uses Netty. */
   private volatile NettyThread netty;
   private boolean isClosed;
@@ -61,15 +69,40 @@ public final class MemberDialer {
     this.addresses = new ArrayList<>(addresses.stream().map(MemberHost::new).toList());
     this.security = security;
     this.configure = configure;
-    Collections.shuffle(this.addresses);
   }
 
-  /** Dials until a member serves, and reports each failure on the way. */
-  void start(Duration delay, Consumer<ManagedChannel> onFound, Consumer<QuorateException> onFailure) {
+  /**
+   * Dials until a member serves and passes {@code prove}, and reports each failure on the way. This ends an earlier
+   * search.
+   */
+  void start(Duration delay, Function<Channel, CompletableFuture<?>> prove, Consumer<Found> onFound,
+      Consumer<QuorateException> onFailure) {
+    stop();
     // A TLS handshake can block the I/O thread, and must not delay the report of a lost lock.
     loop.moveToOwnThread();
-    search = new Search(onFound, onFailure);
+    // A random order spreads a member's clients over the others. The member that the client is leaving comes last.
+    Collections.shuffle(addresses);
+    if (addresses.remove(used)) {
+      addresses.add(used);
+    }
+    search = new Search(prove, onFound, onFailure);
     search.dialAfter(delay);
+  }
+
+  /** Records the member that the client uses from now on. */
+  void onUsed(Found found) {
+    used = found.address();
+  }
+
+  /** Ends the search, if there is one. */
+  void stop() {
+    if (search != null) {
+      search.channels.forEach(ManagedChannel::shutdownNow);
+      search = null;
+      if (netty != null) {
+        loop.moveTo(netty);
+      }
+    }
   }
 
   synchronized void close() {
@@ -81,11 +114,11 @@ public final class MemberDialer {
     }
   }
 
-  /** Asks whether a member can serve sessions. The result fails if it cannot. */
-  Pending<Void> probe(Channel channel, Duration timeout) {
+  /** Asks whether a member can serve sessions. The result fails if it cannot. The deadline may be null. */
+  Pending<Void> probe(Channel channel, Deadline deadline) {
     var serving = new Pending<Void>();
     var check = new Rpc<HealthCheckRequest, HealthCheckResponse>(loop);
-    var options = CallOptions.DEFAULT.withDeadline(Waits.after(timeout));
+    var options = CallOptions.DEFAULT.withDeadline(deadline);
     var request = HealthCheckRequest.newBuilder().setService("sessions").build();
     check.start(channel, HealthGrpc.getCheckMethod(), options, request, null);
     check.then(response -> {
@@ -96,13 +129,6 @@ public final class MemberDialer {
       }
     }, error -> serving.giveUp(explain(channel.authority(), error)));
     return serving;
-  }
-
-  private void stop() {
-    if (search != null) {
-      search.channels.forEach(ManagedChannel::shutdownNow);
-      search = null;
-    }
   }
 
   private static QuorateException explain(String address, QuorateException error) {
@@ -132,6 +158,8 @@ public final class MemberDialer {
       var shuffled = Map.of("pick_first", Map.of("shuffleAddressList", true));
       builder.defaultServiceConfig(Map.of("loadBalancingConfig", List.of(shuffled)));
       builder.maxInboundMessageSize(RESPONSE_BYTES_MAX).intercept(received);
+      // gRPC's own pool fails the channel for good if it cannot start a thread.
+      builder.executor(Threads.URGENT).offloadExecutor(Threads.URGENT);
       if (builder.getClass().getName().equals(NettyThread.BUILDER_CLASS)) {
         configureNetty(builder);
       }
@@ -155,14 +183,17 @@ public final class MemberDialer {
 
   /** The attempts to find one member. */
   private final class Search {
-    private final Consumer<ManagedChannel> onFound;
+    private final Function<Channel, CompletableFuture<?>> prove;
+    private final Consumer<Found> onFound;
     private final Consumer<QuorateException> onFailure;
     private final Set<ManagedChannel> channels = new HashSet<>();
     private final Set<MemberHost> withLongAttempt = new HashSet<>();
     private CompletableFuture<Void> next = new CompletableFuture<>();
     private int attempts;
 
-    Search(Consumer<ManagedChannel> onFound, Consumer<QuorateException> onFailure) {
+    Search(
+        Function<Channel, CompletableFuture<?>> prove, Consumer<Found> onFound, Consumer<QuorateException> onFailure) {
+      this.prove = prove;
       this.onFound = onFound;
       this.onFailure = onFailure;
     }
@@ -178,8 +209,8 @@ public final class MemberDialer {
         return;
       }
       int attempt = ++attempts;
-      MemberHost address = addresses.get(attempt % addresses.size());
-      CompletableFuture.supplyAsync(() -> build(address), Threads.BLOCKING).whenCompleteAsync((channel, error) -> {
+      MemberHost address = addresses.get((attempt - 1) % addresses.size());
+      CompletableFuture.supplyAsync(() -> build(address), Threads.URGENT).whenCompleteAsync((channel, error) -> {
         if (error != null) {
           fail(attempt, Errors.from(error.getCause()));
         } else if (search != this) {
@@ -192,33 +223,31 @@ public final class MemberDialer {
     }
 
     private Duration staggerAfter(int attempt) {
-      // Before the first connection, no lease is at stake, and the delay may be the JVM loading gRPC on a busy host.
-      int rounds = attempt / addresses.size();
-      return STAGGER.multipliedBy(1L << (hasConnected ? Math.min(rounds / 3, 1) : Math.min(2 * rounds, 3)));
+      // Before the first connection, no lock is at stake, and the delay may be the JVM loading gRPC on a busy host.
+      if (used == null && attempt >= addresses.size()) {
+        return attempt < 2 * addresses.size() ? OVERLOAD_STAGGER : SHORT_ATTEMPT;
+      }
+      return attempt <= QUICK_ATTEMPTS ? STAGGER : OVERLOAD_STAGGER;
     }
 
     private void check(int attempt, MemberHost address, ManagedChannel channel) {
       boolean isLong = withLongAttempt.add(address);
       channels.add(channel);
-      probe(channel, isLong ? LONG_ATTEMPT : SHORT_ATTEMPT).then(serving -> {
-        if (search == this) {
-          channels.remove(channel);
-          stop();
-          // If this member fails, the next search tries it last.
-          Collections.rotate(addresses, -addresses.indexOf(address));
-          hasConnected = true;
-          if (netty != null) {
-            loop.moveTo(netty);
-          }
-          onFound.accept(channel);
-        }
-      }, error -> {
+      Deadline deadline = Waits.after(isLong ? LONG_ATTEMPT : SHORT_ATTEMPT);
+      probe(channel, deadline).result.thenCompose(serving -> prove.apply(channel)).whenComplete((proof, error) -> {
         channels.remove(channel);
+        if (error == null && search == this) {
+          stop();
+          onFound.accept(new Found(address, channel));
+          return;
+        }
         channel.shutdownNow();
         if (isLong) {
           withLongAttempt.remove(address);
         }
-        fail(attempt, error);
+        if (error != null) {
+          fail(attempt, Errors.from(error.getCause()));
+        }
       });
     }
 

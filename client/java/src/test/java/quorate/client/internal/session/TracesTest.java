@@ -2,6 +2,7 @@ package quorate.client.internal.session;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.google.protobuf.ByteString;
 import java.io.IOException;
@@ -54,7 +55,6 @@ class TracesTest {
     player.run("at 2500", "frame");
     assertEquals(2900 * MILLI, player.state.checkAt());
     assertEquals(3500 * MILLI, player.state.extensionAt());
-    assertEquals(12_500 * MILLI, player.state.stalledAt());
     player.state.detach(new QuorateException(Kind.AUTH_FAILED, "revoked"));
     assertEquals(9750 * MILLI, player.state.nextDeadline(true));
   }
@@ -86,7 +86,8 @@ class TracesTest {
     player.state.pipeline.add(new Operation(Request.newBuilder().setSetData(set)));
     assertEquals(1, player.state.nextFrame(0).getRequestsCount());
     player.run("at 2500", "frame");
-    assertEquals(62_500 * MILLI, player.state.stalledAt());
+    assertTrue(player.state.onSought(5000 * MILLI), "the upload explains the delay");
+    assertFalse(player.state.onSought(60_000 * MILLI), "the upload has had its time");
   }
 
   private static final class Player {
@@ -118,6 +119,7 @@ class TracesTest {
         case "frame" -> frames();
         case "outcome" -> outcomes.getOrDefault(words[1], "pending");
         case "valid-until" -> Long.toString(state.remaining(0) / MILLI);
+        case "seek-at" -> Long.toString(state.seekAt() / MILLI);
         default -> {
           act(words);
           yield "";
@@ -133,6 +135,7 @@ class TracesTest {
         case "claim" -> state.claims.add(claims.computeIfAbsent(words[1], Contender::new));
         case "abandon" -> operations.get(words[1]).giveUp(REASON);
         case "release" -> state.claims.end(claims.get(words[1]), Claim.Intent.INTENT_RELEASE);
+        case "extended" -> state.onRenewed(now, now);
         case "detach" -> state.detach(REASON);
         case "expire" -> state.expire(REASON);
         default -> receive(words);
@@ -144,15 +147,19 @@ class TracesTest {
       var frame = ServerFrame.newBuilder();
       switch (words[0]) {
         case "connected" -> frame.getConnectedBuilder()
-            .setSessionId(Long.parseLong(words[1])).setLastAppliedWrite(Long.parseLong(words[2])).setTimeoutMs(10_000);
+            .setSessionId(Long.parseLong(words[1])).setLastAppliedWrite(Long.parseLong(words[2]))
+            .setTimeoutMs(words.length > 3 ? Integer.parseInt(words[3]) : 10_000);
         case "read-only" -> frame.getConnectedBuilder().getReadOnlyBuilder().setKind(ErrorKind.ERROR_KIND_OVERLOADED);
         case "acknowledge" -> frame.addMessagesBuilder().getHeartbeatBuilder().setSequence(heartbeat);
         case "reply" -> frame.addMessagesBuilder().getReplyBuilder()
             .setXid(sent.get(words[1]).getXid()).setWriteNumber(sent.get(words[1]).getWriteNumber());
-        case "notice" -> frame.addNoticesBuilder().setXid(sent.get(words[1]).getXid()).setPath(words[1])
+        case "notice", "deny" -> frame.addNoticesBuilder().setXid(sent.get(words[1]).getXid()).setPath(words[1])
             .setState(Notice.State.valueOf("STATE_" + words[2].toUpperCase(Locale.ROOT)))
             .setToken(Long.parseLong(words[3]));
         default -> throw new IllegalArgumentException("unknown step: " + words[0]);
+      }
+      if (words[0].equals("deny")) {
+        frame.getNoticesBuilder(0).getErrorBuilder().setKind(ErrorKind.ERROR_KIND_NO_AUTH);
       }
       if (frame.hasConnected()) {
         state.connect(now);
@@ -194,6 +201,7 @@ class TracesTest {
       return name + (request.hasSetData() ? "=" + request.getWriteNumber() : "")
           + (claim.getResent() ? ",resent" : "")
           + (claim.getToken() != 0 ? ",token=" + claim.getToken() : "")
+          + (claim.getDenied() ? ",denied" : "")
           + (claim.getIntent() == Claim.Intent.INTENT_RELEASE ? ",release" : "");
     }
 
