@@ -178,6 +178,8 @@ func TestOnlyAReturnedRejectionRepeatsACall(t *testing.T) {
 				quorate.WithShards(1, func(shard *quorate.Shard) { <-shard.Revoked() })))
 			var count atomic.Int32
 			serveCalls(t, f.listenAs("a", ""), func(stream grpc.ServerStream) error {
+				// Like a unary handler, this reads first. gRPC hides the error of a call that ends while it is still sending.
+				_ = stream.RecvMsg(&wrapperspb.StringValue{})
 				if count.Add(1) > 1 {
 					return respondWith("a")(stream)
 				}
