@@ -5,7 +5,6 @@ import os
 import pytest
 
 from support.backup_damage import TIMEOUT, Directory, check_recovery
-from support.polling import eventually
 
 pytestmark = pytest.mark.cluster(1)
 
@@ -15,14 +14,11 @@ def test_pruning_keeps_the_intact_snapshot_before_a_truncated_one(cluster, work)
     for value in "first", "second":
         cluster.cli("put", "/value", value)
         cluster.cli.run(*job, "--new-snapshot")
-    first, second = sorted(work.glob("backup/*.qsnap"))
+    # The time in a file's name decides whether it has expired.
+    snapshots = sorted(work.glob("backup/*.qsnap"))
+    first, second = (file.rename(f"{str(file).rpartition('-')[0]}-1.qsnap") for file in snapshots)
     os.truncate(second, second.stat().st_size // 2)
-
-    def prunes():
-        """Returns whether the second snapshot was old enough to be considered."""
-        return "damaged" in cluster.cli.attempt(*job, "--new-snapshot", "--keep=2s").stderr or not first.exists()
-
-    eventually(prunes)
+    assert "damaged" in cluster.cli.attempt(*job, "--new-snapshot", "--keep=1d").stderr
     assert first.exists()
 
 

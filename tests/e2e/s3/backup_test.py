@@ -1,8 +1,9 @@
 """Backups to a store that works, fails, misbehaves or is slow."""
 
-import json
 import os
+import random
 import re
+import signal
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -13,7 +14,7 @@ from support import backup_damage
 from support.cluster import Cluster
 from support.polling import TIMEOUT, eventually
 from support.ports import free_port
-from support.programs import Program, spawn
+from support.programs import Program, open_files, spawn
 from support.proxy import Proxy
 
 LOCATION = "s3://backups/production/quorate"
@@ -29,6 +30,29 @@ def cli(bucket):
 @pytest.fixture
 def store_port(bucket):
     return urlsplit(os.environ["AWS_ENDPOINT"]).port
+
+
+@pytest.fixture
+def faulty_store(store_port, stack, work, monkeypatch):
+    port = free_port()
+    command = [sys.executable, Path(__file__).with_name("faults.py"), str(port), str(store_port)]
+    stack.enter_context(Program("faults", command, port, work))
+    monkeypatch.setenv("AWS_ENDPOINT", f"http://127.0.0.1:{port}")
+
+
+def start_job(cli, stack, log, location, *options, every="500ms"):
+    return spawn(stack, [*cli.command, "backup", "run", "--every", every, "--to", location, *options], log)
+
+
+def write(cli):
+    cli.run("put", "/written", "value")
+    return cli("stat", "/written")["stat"]["mzxid"]
+
+
+def reported(cli, name="main"):
+    """Returns the zxid that a job has reported. It writes first, because a job reports only after a change."""
+    write(cli)
+    return {each["name"]: each["zxid"] for each in cli("cluster", "status").get("backups", [])}.get(name, 0)
 
 
 def back_up(cli, location, *options):
@@ -74,16 +98,100 @@ def test_an_outage_of_the_store_loses_no_entry(cli, store_port, stack, work):
     assert restores("/meanwhile")
 
 
-def test_a_stopped_job_withdraws_its_claim(cli, bucket, stack, work):
-    def named_job():
-        return json.loads(bucket("/production/quorate/writer.json"))
+@pytest.mark.usefixtures("faulty_store")
+@pytest.mark.parametrize("quirk", ["lists-late", "write-once", "nested"])
+def test_a_restarted_job_reports_whatever_the_store_lists_or_locks(cli, stack, work, quirk):
+    log, location = work / "backup.log", f"s3://backups/{quirk}"
+    for _ in range(2):
+        before = write(cli)
+        job = start_job(cli, stack, log, location)
+        eventually(lambda before=before: reported(cli) > before)
+        job.terminate()
+        assert job.wait(TIMEOUT) == 0
+    assert not re.search("cannot|unknown", log.read_text())
 
-    job = spawn(stack, [*cli.command, "backup", "run", "--every=200ms", "--to", LOCATION], work / "backup.log")
-    eventually(lambda: cli("cluster", "status").get("backups"))
-    assert named_job()["process"] == job.pid
-    job.terminate()
-    assert job.wait(TIMEOUT) == 0
-    assert named_job() is None
+
+@pytest.mark.slow
+@pytest.mark.timeout(backup_damage.TIMEOUT)
+def test_two_jobs_write_side_by_side(cli, stack, work):
+    first = start_job(cli, stack, work / "first.log", LOCATION, "--name=first")
+    eventually(lambda: reported(cli, "first"))
+    second = start_job(cli, stack, work / "second.log", LOCATION, "--name=second", every="2s")
+    eventually(lambda: reported(cli, "second"))
+    # Each job reports twice more, so each has seen the other's files.
+    for _ in range(2):
+        before = write(cli)
+        for name in "first", "second":
+            eventually(lambda name=name, before=before: reported(cli, name) > before, seconds=90, interval=1)
+    assert "another job" in (work / "second.log").read_text()
+    assert (first.poll(), second.poll()) == (None, None)
+    assert cli("backup", "verify", "--from", LOCATION)["gaps"] == 0
+
+
+@pytest.mark.usefixtures("faulty_store")
+def test_a_killed_job_leaves_nothing_in_the_temporary_directory(cli, stack, work, monkeypatch):
+    temporary, fault = work / "temporary", "post-qsnap-slow"
+    temporary.mkdir()
+    monkeypatch.setenv("TMPDIR", str(temporary))
+    (work / fault).touch()
+    job = start_job(cli, stack, work / "backup.log", f"s3://backups/{fault}")
+    eventually(lambda: any(file.startswith(str(temporary)) for file in open_files(job.pid)))
+    job.kill()
+    job.wait()
+    assert not list(temporary.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(backup_damage.TIMEOUT)
+@pytest.mark.usefixtures("faulty_store")
+@pytest.mark.parametrize("fault", ["slow", "denied", "failing"])
+def test_no_change_is_missing_whichever_request_is_faulty(stack, work, fault):
+    """Runs a job for each kind of request. The variable SEED chooses their options, and the time of their restart."""
+    chance = random.Random(os.environ.get("SEED", "1") + fault)
+    cli = stack.enter_context(Cluster(1, "--checkpoint-seconds=8")).cli
+    kinds = ["list", "head-qsnap", "get-qsnap", "get-qlog", "delete-qsnap", "delete-qlog", "get-json"]
+    names = [f"{kind}-{fault}" for kind in kinds]
+
+    def start(name):
+        prunes = name.startswith("delete") or chance.random() < 0.5
+        options = ["--snapshot-every=5s", "--keep=3s"] if prunes else []
+        return start_job(cli, stack, work / f"{name}.log", f"s3://backups/{name}", "--name", name, *options)
+
+    def member():
+        return cli("cluster", "status")["members"][0]
+
+    def write_until_purged():
+        """Returns once the member has purged all that was written before."""
+        # A checkpoint purges the log up to the previous one.
+        for _ in range(2):
+            applied = member()["applied_index"]
+            eventually(lambda applied=applied: write(cli) and member()["checkpoint_index"] > applied, interval=0.5)
+
+    jobs = {name: start(name) for name in names}
+    eventually(lambda: all(reported(cli, name) for name in names))
+    for name in names:
+        (work / name).touch()
+    write_until_purged()
+    # No job starts while it cannot read archive.json, which is the check against adding plaintext.
+    for name in chance.sample(names[:-1], len(names) - 1):
+        write(cli)
+        assert jobs[name].poll() is None, name
+        jobs[name].send_signal(chance.choice([signal.SIGKILL, signal.SIGTERM]))
+        jobs[name].wait(TIMEOUT)
+        jobs[name] = start(name)
+    write_until_purged()
+    for name in names:
+        (work / name).unlink()
+    last_ms = cli("stat", "/written")["stat"]["mtime"]
+    write_until_purged()
+    for job in jobs.values():
+        job.terminate()
+    for name, job in jobs.items():
+        assert job.wait(TIMEOUT) == 0, name
+        assert "gap" not in (work / f"{name}.log").read_text(), name
+        verified = cli("backup", "verify", "--from", f"s3://backups/{name}", "--name", name)
+        assert verified["gaps"] == 0, name
+        assert verified["ranges"][0]["to_ms"] >= last_ms, name
 
 
 class Bucket:
@@ -114,28 +222,6 @@ def test_the_reported_point_can_be_restored_again_after_any_loss(cli, bucket, st
     backup_damage.check_recovery(cli, Bucket(bucket), stack, work)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(backup_damage.TIMEOUT)
-def test_the_later_of_two_jobs_stops_but_replaces_a_dead_one(cli, stack, work):
-    def start(name):
-        job = spawn(stack, [*cli.command, "backup", "run", "--every=1s", "--name", name, "--to", LOCATION], work / f"{name}.log")
-        eventually(lambda: reported(name))
-        return job
-
-    def reported(name):
-        cli.run("set", "/kept", name)
-        return {each["name"]: each["zxid"] for each in cli("cluster", "status")["backups"]}.get(name)
-
-    start("dead").kill()
-    first, second = start("first"), start("second")
-    eventually(lambda: reported("first") and second.poll(), 4, seconds=3 * backup_damage.REPORT_SECONDS, interval=1)
-    assert '"first"' in (work / "second.log").read_text()
-    before = reported("first")
-    eventually(lambda: reported("first") > before, seconds=2 * backup_damage.REPORT_SECONDS, interval=1)
-    assert first.poll() is None
-    cli.run("backup", "verify", "--from", LOCATION)
-
-
 def test_backups_under_nested_prefixes_are_separate(cli, bucket):
     back_up(cli, LOCATION)
     before = cli("backup", "list", "--from", LOCATION)
@@ -156,11 +242,8 @@ def test_a_prefix_is_used_as_given(cli, bucket):
     assert "segment" in error(cli, "run --once --to s3://backups/a//b")
 
 
-def test_a_file_counts_as_stored_only_if_the_store_has_it(cli, store_port, stack, work, monkeypatch):
-    port = free_port()
-    command = [sys.executable, Path(__file__).with_name("faults.py"), str(port), str(store_port)]
-    stack.enter_context(Program("faults", command, port, work))
-    monkeypatch.setenv("AWS_ENDPOINT", f"http://127.0.0.1:{port}")
+@pytest.mark.usefixtures("faulty_store")
+def test_a_file_counts_as_stored_only_if_the_store_has_it(cli, monkeypatch):
     back_up(cli, "s3://backups/conflicts")
     cli.run("create", "/conflicted")
     back_up(cli, "s3://backups/conflicts")
@@ -173,11 +256,14 @@ def test_a_file_counts_as_stored_only_if_the_store_has_it(cli, store_port, stack
         "truncates": "bytes of snapshot",
         "denies-lists": "not authorized",
         "other-region": "AWS_REGION",
+        "needs-checksums": "AWS_CHECKSUM_ALGORITHM",
     }.items():
         assert message in error(cli, f"run --once --to s3://backups/{fault}")
     monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
     back_up(cli, "s3://backups/rejects-conditions")
     back_up(cli, "s3://backups/ignores-conditions")
+    monkeypatch.setenv("AWS_CHECKSUM_ALGORITHM", "sha256")
+    back_up(cli, "s3://backups/needs-checksums")
 
 
 def test_a_slow_transfer_completes_despite_ten_interruptions(cli, store_port, work, monkeypatch):

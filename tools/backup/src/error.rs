@@ -109,6 +109,18 @@ impl Error {
         Error { hint: Some(hint.into()), ..self }
     }
 
+    /// Turns any failure but a conflict into an outage, for a request that is worth repeating even if it was denied.
+    pub(crate) fn retryable(self) -> Error {
+        if self.is_conflict() {
+            return self;
+        }
+        Error { hint: self.hint.clone(), ..Error::unavailable(self.to_string()) }
+    }
+
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(*self.cause, Cause::Conflict(_))
+    }
+
     /// Returns whether a request failed with `kind`.
     pub fn is(&self, kind: ErrorKind) -> bool {
         self.kind() == Some(kind)

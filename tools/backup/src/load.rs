@@ -1,7 +1,6 @@
 //! Loads one backup file, and checks it against its checksums, its name and the backup's cluster.
 
 use std::fmt;
-use std::fs::File;
 
 use quorate_core::state::State;
 
@@ -34,7 +33,7 @@ pub fn intact(stored: &[StoredObject], damage: &[Damage]) -> Vec<StoredObject> {
 /// that it could not be fetched or lacks a key, so it may still be intact.
 pub async fn load_snapshot(store: &Store, object: &Object) -> Result<Result<State, Damage>> {
     let file = store.fetch(object).await?;
-    Ok(match snapshot_file::read_named(File::open(&file.path), &describe(object), &store.private_keys)? {
+    Ok(match snapshot_file::read_named(file, &describe(object), &store.private_keys)? {
         Ok(snapshot) => check_snapshot(store, object, &snapshot).map(|()| snapshot.state),
         Err(failure) => Err(Damage { object: object.clone(), problem: failure.to_string() }),
     })
@@ -44,7 +43,7 @@ pub async fn load_snapshot(store: &Store, object: &Object) -> Result<Result<Stat
 /// that it could not be fetched or lacks a key, so it may still be intact.
 pub async fn load_segment(store: &Store, object: &Object) -> Result<Result<Entries, Damage>> {
     let file = store.fetch(object).await?;
-    let plaintext = store.private_keys.open(File::open(&file.path), &describe(object))?;
+    let plaintext = store.private_keys.open(file, &describe(object))?;
     let entries = Entries::read(plaintext).map_err(|cause| Damage::new(object, cause));
     Ok(entries.and_then(|entries| check_segment(store, object, &entries).map(|()| entries)))
 }

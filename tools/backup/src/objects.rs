@@ -3,7 +3,6 @@
 //! ```text
 //! archive.json                     the format version, the cluster id and the unique id
 //! unique-id.json                   the same fields, if the unique id was assigned after the backup began
-//! writer.json                      in a bucket, the continuous job that writes to it
 //! snapshot-INDEX-ZXID-TIME.qsnap   a full state, as written by `quorate snapshot save`
 //! entries-FIRST-LAST-TIME.qlog     log entries from FIRST to LAST
 //! ```

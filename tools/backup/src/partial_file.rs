@@ -34,10 +34,29 @@ impl PartialFile {
         // remains, `open` fails below.
         let _ = std::fs::remove_file(&path);
         // `create_new` avoids writing through a file or symlink that another user has planted.
-        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
+        match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path) {
             Ok(file) => Ok(PartialFile { file, path, unsynced_bytes: 0, is_done: false }),
             Err(error) => Err(Error::usage(format!("cannot write {}: {error}", path.display()))),
         }
+    }
+
+    /// Creates a file in the temporary directory, and removes its name. Its contents, which may be plaintext, then
+    /// disappear with the process, even if that is killed. It cannot be finished.
+    #[cfg(feature = "s3")]
+    pub fn unnamed() -> Result<PartialFile> {
+        let mut partial = PartialFile::create(&std::env::temp_dir().join("quorate-backup"))?;
+        std::fs::remove_file(&partial.path).map_err(|error| partial.failed(&error))?;
+        partial.is_done = true;
+        Ok(partial)
+    }
+
+    /// Returns a handle that reads the file from its start.
+    #[cfg(feature = "s3")]
+    pub fn reader(&self) -> Result<File> {
+        use std::io::Seek;
+
+        let reader = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
+        reader.map_err(|error| Error::in_file(&self.path, error))
     }
 
     /// If `name` is the name of a temporary file, returns the final file name that it was created for.

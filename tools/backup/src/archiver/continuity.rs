@@ -25,7 +25,7 @@ use crate::{Error, Result};
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 
 /// The last log position stored in a backup, which the cluster's log must continue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tail {
     /// The last log index.
     index: u64,

@@ -4,20 +4,23 @@
 //! quorum. After a failover, some entries may be stored twice. Members retain their log for only a few
 //! minutes. A longer interruption therefore leaves a gap, and the backup continues with a new snapshot.
 //!
-//! On each connection, the archiver first checks that the member's log continues the history in the backup
-//! (see [`continuity`]). Before each report, it checks that the store still has what it reports (see [`inventory`]),
-//! and that no other job writes there (see [`writer`]).
+//! On each connection, the archiver checks that the member's log continues the history in the backup (see
+//! [`continuity`]). Storing must not wait for any other request to the store, or the members would purge what it has
+//! not read. So the [`inspector`] checks and prunes beside it, and a slow [`survey`] at the start overlaps with the
+//! log stream. The one exception is the store's check against adding plaintext to an encrypted backup.
 
 mod continuity;
+mod inspector;
 mod inventory;
 mod log_stream;
+mod pruning;
 mod snapshots;
-mod writer;
+mod survey;
+mod task;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{LocalBoxFuture, OptionFuture};
 use quorate::admin::Admin;
 use quorate::failover::Backoff;
 use quorate::failover::Connection;
@@ -26,19 +29,23 @@ use quorate_core::operations::batch::Batch;
 use quorate_core::text::human::{hex, size};
 use quorate_proto::v1;
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::respond;
 use crate::encryption::PublicKeys;
 use crate::objects::{ClusterIds, Entries, EntriesMeta, Object};
-use crate::ranges::{exact_time, gap_after_last_range};
+use crate::ranges::exact_time;
 use crate::store::{Location, Store, StoredObject};
 use crate::{Error, Report, Result, now_ms};
 use continuity::{Tail, check_ids};
-use inventory::Inventory;
+use inspector::{Finding, Inspector};
+use inventory::{Condition, Inventory};
 use log_stream::{current_status, next_part, until_stale};
-use snapshots::has_new_keys;
-use writer::Writer;
+use pruning::Deleted;
+use snapshots::LastSnapshot;
+use survey::Survey;
+use task::Task;
 
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
 /// by at most one message of the log stream.
@@ -48,10 +55,17 @@ const PENDING_MAX: usize = 16 << 20;
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the backup's progress is reported to the cluster.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// A new snapshot is taken once the log archived since the last snapshot is this many times as large as that
-/// snapshot. The log must also exceed `LOG_MIN` bytes. This limits how much log a restore must replay.
-const LOG_PER_SNAPSHOT: u64 = 4;
-const LOG_MIN: u64 = 256 << 20;
+/// How long the log is only buffered after an upload has failed, or a survey pauses after a request has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// If the survey takes longer than this, the archiver starts to buffer the oldest entries that the member retains.
+const SURVEY_WAIT: Duration = Duration::from_secs(2);
+/// If the survey takes longer than this, the archiver stores the log without it, and takes a snapshot.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a stopping job inspects the store. Its successor cannot read the log meanwhile.
+const LAST_INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest pause between snapshots that replace lost files. The pause doubles while the store keeps losing files,
+/// so that the cluster is not kept busy with building snapshots.
+const REPAIR_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// What to back up, how often, and for how long.
 #[derive(Debug)]
@@ -90,11 +104,17 @@ pub struct Archiver<'a> {
     options: Options,
     store: Rc<Store>,
     cluster: &'a mut Admin,
-    report: &'a dyn Report,
+    report: Rc<dyn Report>,
     on_event: &'a dyn Fn(Event) -> Result,
+    survey: Task<Result<Survey>>,
+    /// Whether storing must wait for the survey, and fail with it.
+    needs_survey: bool,
+    /// Whether the survey has found the backup's end, or a gap has made it irrelevant.
+    is_end_known: bool,
+    /// The index at which streaming began without the survey's result, or else 0.
+    first_unsurveyed: u64,
     tail: Tail,
-    inventory: Inventory,
-    writer: Writer,
+    inspector: Inspector,
     /// With `--once`, the command exits after it has archived the log up to this index. The value is
     /// initially the cluster's applied index. Each snapshot that this process takes raises the value to the
     /// snapshot's index.
@@ -103,17 +123,21 @@ pub struct Archiver<'a> {
     next: Option<u64>,
     pending: Pending,
     coverage: Option<Coverage>,
-    reported: Option<Instant>,
+    /// The last report to the cluster, and when it was made.
+    reported: Option<(Coverage, Instant)>,
     snapshot: LastSnapshot,
     /// Whether the backup has no snapshot yet, or has a gap in its log. In both cases, newly archived entries
     /// cannot be restored until a new snapshot is taken.
     needs_snapshot: bool,
-    /// Whether the last inspection of the store has found a loss.
-    is_repairing: bool,
-    /// Whether this process has deleted expired backup files (see `--keep`) at least once.
+    /// The pause before the snapshot that repairs the next loss. It is zero unless the last inspection found a loss.
+    repair_delay: Duration,
+    /// No snapshot is started before this time.
+    repair_at: Instant,
+    download: Task<Result<StoredObject>>,
+    /// Whether this process has begun to delete expired backup files (see `--keep`).
     has_pruned: bool,
-    download: Option<SnapshotDownload<'a>>,
-    pruning: Option<Pruning<'a>>,
+    /// With `--once`, why pruning has failed. The command fails with it after the backup is complete.
+    pruning_failure: Option<Error>,
 }
 
 /// Why [`Archiver::follow`] returned.
@@ -121,8 +145,8 @@ pub struct Archiver<'a> {
 enum FollowEnd {
     /// The archiver was stopped, or it runs once and the current state is backed up.
     Done,
-    /// The member's log no longer contains the next entry to archive, so a new snapshot is required.
-    Gap,
+    /// The stream must be opened again, after a gap or a late survey.
+    Restart,
     /// The member that was streaming its log has failed or lost its quorum.
     Interrupted(Error),
 }
@@ -136,6 +160,10 @@ struct Pending {
     bytes: usize,
     since: Option<Instant>,
     mark: Option<v1::LogMark>,
+    /// When to repeat an upload that has failed.
+    retry_at: Option<Instant>,
+    /// Whether the entries arrived before the cluster's history was compared with the backup's.
+    is_unchecked: bool,
 }
 
 /// The latest point in time that the backup can restore.
@@ -145,29 +173,6 @@ struct Coverage {
     zxid: u64,
 }
 
-/// A snapshot download in progress.
-type SnapshotDownload<'a> = LocalBoxFuture<'a, Result<StoredObject>>;
-/// The search for the oldest snapshot that must be kept.
-type Pruning<'a> = LocalBoxFuture<'a, Result<Option<Object>>>;
-
-/// Statistics of the last snapshot, which determine when the next one is due.
-struct LastSnapshot {
-    last_ms: i64,
-    bytes: u64,
-    /// Bytes of log archived since the last snapshot.
-    log_bytes: u64,
-    /// Whether this process took the snapshot.
-    is_own: bool,
-    /// Whether the keys have changed since. Until the next snapshot, every restore needs an old key.
-    has_old_keys: bool,
-}
-
-impl LastSnapshot {
-    fn age(&self) -> Duration {
-        Duration::from_millis(u64::try_from(now_ms().saturating_sub(self.last_ms)).unwrap_or(0))
-    }
-}
-
 impl<'a> Archiver<'a> {
     /// Opens the backup of `cluster` at `location`, or starts a new one there.
     pub async fn open(
@@ -175,73 +180,136 @@ impl<'a> Archiver<'a> {
         location: Location,
         keys: PublicKeys,
         options: Options,
-        report: &'a dyn Report,
+        report: Rc<dyn Report>,
         on_event: &'a dyn Fn(Event) -> Result,
     ) -> Result<Self> {
         let (_, status) = current_status(cluster).await?;
         let store =
             Store::prepare(location, &ClusterIds::new(&status.cluster_id, &status.unique_id), keys).await?;
-        let stored = store.list().await?;
-        let newest = stored.iter().rev().find(|stored| stored.object.is_snapshot());
-        let last = stored.iter().map(|stored| stored.object.last()).max();
-        let later_files = stored
-            .iter()
-            .filter(|stored| newest.is_some_and(|newest| newest.object.last() < stored.object.last()));
-        // A job with other keys may have stored segments, and stopped before its snapshot.
-        let last_segment = later_files.clone().max_by_key(|stored| stored.object.last());
-        let has_old_keys =
-            has_new_keys(&store, newest, report).await? || has_new_keys(&store, last_segment, report).await?;
-        let snapshot = LastSnapshot {
-            last_ms: newest.filter(|_| !options.new_snapshot).map_or(0, |newest| newest.object.time_ms()),
-            bytes: newest.map_or(0, |newest| newest.bytes),
-            log_bytes: later_files.map(|stored| stored.bytes).sum(),
-            is_own: false,
-            has_old_keys,
-        };
-        let gap = gap_after_last_range(&stored);
-        if let Some(gap) = &gap {
-            report.warn(&format!("{gap}; taking a new snapshot"));
-        }
-        // A job that runs every few minutes must not download a snapshot each time.
-        let has_snapshot = match newest {
-            Some(newest) => options.once || !snapshots::is_damaged(&store, newest, report).await?,
-            None => false,
-        };
+        let store = Rc::new(store);
+        // Nothing but the files tells such a cluster from another one with the same id.
+        let is_ambiguous = status.is_id_shared && store.cluster().unique_id.is_none();
         Ok(Archiver {
-            inventory: Inventory::of(&stored),
-            writer: Writer::new(&options.name),
-            tail: Tail::read(&store, &stored, options.adopt).await?,
+            survey: Task::idle(),
+            needs_survey: options.once || is_ambiguous,
+            is_end_known: false,
+            first_unsurveyed: 0,
+            tail: Tail::default(),
+            inspector: Inspector::new(store.clone(), report.clone()),
             target_index: status.applied_index,
-            needs_snapshot: !has_snapshot || gap.is_some(),
-            is_repairing: false,
-            has_pruned: false,
-            download: None,
-            pruning: None,
-            next: newest.and(last).map(|last| last + 1),
-            options,
-            store: Rc::new(store),
-            cluster,
-            report,
-            on_event,
+            next: None,
             pending: Pending::default(),
             coverage: None,
             reported: None,
-            snapshot,
+            snapshot: LastSnapshot::default(),
+            needs_snapshot: true,
+            repair_delay: Duration::ZERO,
+            repair_at: Instant::now(),
+            download: Task::idle(),
+            has_pruned: false,
+            pruning_failure: None,
+            options,
+            store,
+            cluster,
+            report,
+            on_event,
         })
     }
 
     /// Archives the log until `stop` resolves or, with [`Options::once`], the current state is backed up.
     pub async fn run(mut self, stop: impl Future) -> Result {
         let mut stop = std::pin::pin!(stop);
+        let archiving = async {
+            tokio::select! {
+                surveyed = self.begin_survey() => surveyed?,
+                _ = &mut stop => return Ok(()),
+            }
+            let ended = self.archive(&mut stop).await;
+            // The entries may be of another history than the backup's.
+            if self.pending.is_unchecked && ended.as_ref().is_err_and(Error::is_conflict) {
+                return ended;
+            }
+            let stored = self.store_pending().await;
+            ended.and(stored)?;
+            self.announce_end().await?;
+            self.pruning_failure.take().map_or(Ok(()), Err)
+        };
+        LocalSet::new().run_until(archiving).await
+    }
+
+    /// Starts the survey, and waits for it as long as that cannot cause a gap.
+    async fn begin_survey(&mut self) -> Result {
+        let store = self.store.clone();
+        let report = self.report.clone();
+        let is_adopted = self.options.adopt;
+        if self.needs_survey {
+            return self.finish_survey(Ok(Survey::read(&store, is_adopted, &*report).await?));
+        }
+        let attempts = async move {
+            loop {
+                match Survey::read(&store, is_adopted, &*report).await {
+                    Err(failure) if failure.is_unavailable() => report.disconnected(failure),
+                    survey => return survey,
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let timed_out = |_| Err(Error::unavailable("the store is slow to list or send the newest files"));
+        self.survey.start(async move { timeout(SURVEY_TIMEOUT, attempts).await.unwrap_or_else(timed_out) });
+        match timeout(SURVEY_WAIT, self.survey.result()).await {
+            Ok(survey) => self.finish_survey(survey),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Continues the backup where the survey has found its end, or else with a snapshot.
+    fn finish_survey(&mut self, survey: Result<Survey>) -> Result {
+        let Survey { stored, tail, snapshot, next, has_gap } = match survey {
+            Ok(survey) => survey,
+            Err(failure) if failure.is_conflict() => return Err(failure),
+            Err(failure) => {
+                self.report.warn(&format!(
+                    "it is unknown where the backup in {} ends, and whether this cluster's log continues it; \
+                     storing the retained log and a new snapshot: {failure}",
+                    self.store.location()
+                ));
+                return Ok(());
+            }
+        };
+        self.is_end_known = true;
+        self.tail = tail;
+        self.snapshot = snapshot;
+        if self.options.new_snapshot {
+            self.snapshot.time_ms = 0;
+        }
+        self.inspector.inventory = Inventory::of(&stored);
+        self.next = self.next.or(next);
+        self.needs_snapshot = has_gap || next.is_none();
+        if next.is_some_and(|next| next < self.first_unsurveyed) {
+            return self
+                .announce_gap("the members have purged the entries that follow the backup's last file");
+        }
+        // A job that runs every few minutes must not download a snapshot each time.
+        if !self.options.once
+            && !self.is_snapshot_due()
+            && let Some(newest) = stored.into_iter().rfind(|file| file.object.is_snapshot())
+        {
+            self.inspector.verify(newest);
+        }
+        Ok(())
+    }
+
+    /// Follows one member after another, until the command should stop.
+    async fn archive(&mut self, stop: &mut (impl Future + Unpin)) -> Result {
         // With --once, the command fails over at most once per endpoint, and then exits with an error instead of
         // waiting for the cluster.
         let mut failovers_left = self.cluster.endpoints().len();
         let mut backoff = Backoff::default();
-        let ended = loop {
+        loop {
             let once = self.options.once;
-            let failure = match self.follow(&mut stop).await {
+            let failure = match self.follow(stop).await {
                 Ok(FollowEnd::Done) => break Ok(()),
-                Ok(FollowEnd::Gap) => continue,
+                Ok(FollowEnd::Restart) => continue,
                 Ok(FollowEnd::Interrupted(failure)) if once && failovers_left == 0 => break Err(failure),
                 Ok(FollowEnd::Interrupted(failure)) => {
                     backoff.reset();
@@ -256,6 +324,14 @@ impl<'a> Archiver<'a> {
                         status => status.err().unwrap_or(failure),
                     }
                 }
+                // The disk may be full, and have room again once the expired files are deleted.
+                Err(failure) if !failure.is_conflict() && self.inspector.is_pruning() => {
+                    tokio::select! {
+                        pruned = self.await_pruning() => pruned?,
+                        _ = &mut *stop => break Err(failure),
+                    }
+                    continue;
+                }
                 Err(failure) => break Err(failure),
             };
             failovers_left = failovers_left.saturating_sub(1);
@@ -267,19 +343,26 @@ impl<'a> Archiver<'a> {
             }
             tokio::select! {
                 () = backoff.wait() => {}
-                _ = &mut stop => break Ok(()),
+                _ = &mut *stop => break Ok(()),
             }
-        };
-        let stored = self.store_pending().await;
-        ended.and(stored)?;
-        if let Ok(Err(failure)) = timeout(self.cluster.timeout(), self.writer.release(&self.store)).await {
-            self.report.warn(&format!("another job may take this one for still running: {failure}"));
         }
+    }
+
+    async fn await_pruning(&mut self) -> Result {
+        while self.inspector.is_pruning() {
+            let finding = self.inspector.next().await?;
+            self.act_on(finding).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints the latest restorable point.
+    async fn announce_end(&self) -> Result {
         let Some(Coverage { time_ms, zxid }) = self.restorable() else { return Ok(()) };
-        // An unreachable store must not keep the job from stopping.
+        // With --once, the files have just been inspected. An unreachable store must not keep the job from stopping.
         if !self.options.once
-            && let Ok(Ok(Some(problem))) =
-                timeout(self.cluster.timeout(), self.inventory.inspect(&self.store)).await
+            && let Ok(Ok(Condition::Lost(problem))) =
+                timeout(LAST_INSPECTION_TIMEOUT, self.inspector.inventory.inspect(&self.store)).await
         {
             self.report.warn(&format!("the latest point cannot be restored: {problem}"));
             return Ok(());
@@ -297,13 +380,16 @@ impl<'a> Archiver<'a> {
             return self.interrupted(&member, failure).await;
         }
         self.store.record_unique_id(&status.unique_id).await?;
-        // Prune before the first write, so that a shorter --keep frees a full disk. That needs a recent snapshot,
-        // because an old one may have been damaged since it was taken.
-        if !self.has_pruned
-            && self.options.keep.is_some_and(|keep| self.snapshot.age() < keep)
-            && let Some(pruning) = self.begin_pruning()
-        {
-            self.finish_pruning(pruning.await?).await?;
+        self.pending.is_unchecked &= self.survey.is_running();
+        // A shorter --keep must free a full disk without a new snapshot. That needs a recent one, because an old one
+        // may have been damaged since it was taken.
+        if !self.has_pruned && self.options.keep.is_some_and(|keep| self.snapshot.age() < keep) {
+            self.prune();
+        }
+        // If the backup's end is unknown, any entry that the member still has may be missing in it.
+        if self.next.is_none() && !self.is_end_known {
+            self.first_unsurveyed = status.purged_index + 1;
+            self.next = Some(self.first_unsurveyed);
         }
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
         let mut client = self.cluster.member_client(&member);
@@ -314,41 +400,46 @@ impl<'a> Archiver<'a> {
         self.report.connected();
         let mut stale = std::pin::pin!(until_stale(&member));
         loop {
-            if self.download.is_none() && self.is_snapshot_due() {
-                self.download = Some(self.begin_snapshot());
+            if !self.download.is_running() && self.is_snapshot_due() {
+                self.begin_snapshot();
             }
             // With --once, finish as soon as the target index has been received. Waiting for another entry
             // could take up to a minute on an idle cluster.
-            let is_busy = self.download.is_some() || self.pruning.is_some();
-            if self.options.once && !is_busy && self.next > Some(self.target_index) {
-                self.reported = None;
-                self.flush_and_report().await?;
-                if self.needs_snapshot {
-                    continue;
+            let is_complete =
+                self.options.once && !self.download.is_running() && self.next > Some(self.target_index);
+            if is_complete && !self.inspector.is_inspecting() {
+                self.store_pending().await?;
+                if self.restorable().is_some_and(|point| self.reported.is_none_or(|(last, _)| last < point)) {
+                    self.inspector.inspect();
+                } else if !self.inspector.is_pruning() {
+                    return Ok(FollowEnd::Done);
                 }
-                return Ok(FollowEnd::Done);
             }
             let due = self.due();
             tokio::select! {
                 biased;
                 _ = &mut *stop => return Ok(FollowEnd::Done),
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush_and_report().await?,
-                Some(taken) = OptionFuture::from(self.download.as_mut()) => {
-                    self.download = None;
-                    self.finish_snapshot(taken?).await?;
+                survey = self.survey.result() => {
+                    self.finish_survey(survey)?;
+                    return Ok(FollowEnd::Restart);
                 }
-                Some(oldest) = OptionFuture::from(self.pruning.as_mut()) => {
-                    self.pruning = None;
-                    self.finish_pruning(oldest?).await?;
-                }
+                taken = self.download.result() => self.finish_snapshot(taken?).await?,
+                finding = self.inspector.next() => self.act_on(finding?).await?,
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush().await?,
                 failure = &mut stale => return self.interrupted(&member, failure).await,
-                part = next_part(&mut parts) => match part {
+                part = next_part(&mut parts), if !is_complete => match part {
                     Ok(part) => self.buffer_entries(part).await?,
                     Err(failure) => return self.interrupted(&member, failure).await,
                 },
             }
             if self.pending.bytes >= PENDING_MAX {
-                self.flush_and_report().await?;
+                if self.survey.is_running() {
+                    self.survey.abort().await;
+                    self.finish_survey(Err(Error::unavailable(
+                        "the log arrives faster than the store responds",
+                    )))?;
+                }
+                self.flush().await?;
             }
         }
     }
@@ -357,7 +448,7 @@ impl<'a> Archiver<'a> {
     async fn interrupted(&mut self, member: &Connection, failure: Error) -> Result<FollowEnd> {
         if failure.is(ErrorKind::WatchGap) {
             self.record_gap(&failure.to_string()).await?;
-            return Ok(FollowEnd::Gap);
+            return Ok(FollowEnd::Restart);
         }
         if !failure.is_unavailable() {
             return Err(failure);
@@ -371,7 +462,17 @@ impl<'a> Archiver<'a> {
         self.store_pending().await?;
         self.next = None;
         // A snapshot in progress may be from before the gap.
-        (self.needs_snapshot, self.download) = (true, None);
+        self.download.abort().await;
+        if self.survey.is_running() {
+            // The survey will show whether the purged entries are missing in the backup.
+            return Ok(());
+        }
+        self.is_end_known = true;
+        self.announce_gap(gap_cause)
+    }
+
+    fn announce_gap(&mut self, gap_cause: &str) -> Result {
+        self.needs_snapshot = true;
         let detail = format!(
             "the backup has a gap until its next snapshot, and points in time within the gap cannot be \
              restored: {gap_cause}"
@@ -394,17 +495,23 @@ impl<'a> Archiver<'a> {
         }
         pending.bytes += part.entries.iter().map(|entry| entry.commands.len()).sum::<usize>();
         pending.entries.extend(part.entries);
-        (pending.through, pending.mark) = (part.through_index, part.mark);
+        pending.through = part.through_index;
+        pending.mark = part.mark;
+        pending.is_unchecked |= self.survey.is_running();
         self.next = Some(part.through_index + 1);
         Ok(())
     }
 
     /// Returns when the buffered entries must be flushed, or `None` if there are none.
     fn due(&self) -> Option<Instant> {
+        // The survey may show that the entries belong to another history.
+        if self.survey.is_running() {
+            return None;
+        }
         let zxid = self.pending.mark.as_ref().map(|mark| mark.zxid);
         let is_idle = zxid.is_some() && zxid == self.coverage.map(|coverage| coverage.zxid);
         let wait = if is_idle { self.options.every.max(IDLE_FLUSH_INTERVAL) } else { self.options.every };
-        self.pending.since.map(|since| since + wait)
+        self.pending.retry_at.or(self.pending.since.map(|since| since + wait))
     }
 
     /// Writes the buffered entries to the store. On failure they stay buffered.
@@ -426,8 +533,11 @@ impl<'a> Archiver<'a> {
         let commands = entries.iter().map(|entry| (entry.index, entry.commands.clone())).collect();
         let bytes = self.store.put_segment(&object, &Entries { meta, commands }).await?;
         self.snapshot.log_bytes += bytes;
-        self.inventory.add(StoredObject { object, bytes });
-        let mark = std::mem::take(&mut self.pending).mark;
+        self.inspector.inventory.add(StoredObject { object, bytes });
+        let Pending { mark, retry_at, .. } = std::mem::take(&mut self.pending);
+        if retry_at.is_some() {
+            self.report.connected();
+        }
         if let Some(mark) = mark {
             self.coverage = self.coverage.max(Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid }));
             let backed_up_time = exact_time(mark.time_ms);
@@ -440,30 +550,72 @@ impl<'a> Archiver<'a> {
         Ok(())
     }
 
-    async fn flush_and_report(&mut self) -> Result {
-        self.store_pending().await?;
-        let Some(coverage) = self.restorable() else { return Ok(()) };
-        if self.reported.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
-            return Ok(());
-        }
-        self.store.keep_archive().await?;
-        if let Some(problem) = self.inventory.inspect(&self.store).await? {
-            // A store that loses each new snapshot must not keep the cluster busy with building them.
-            if std::mem::replace(&mut self.is_repairing, true) {
-                self.needs_snapshot = true;
-                return Err(Error::other(format!("{} keeps losing files: {problem}", self.store.location())));
+    /// Stores the buffered entries, and starts the inspection that precedes a report, if one is due.
+    async fn flush(&mut self) -> Result {
+        match self.store_pending().await {
+            // Keep reading the log during the store's outage, because the members purge it.
+            Err(failure)
+                if failure.is_unavailable() && !self.options.once && self.pending.bytes < PENDING_MAX =>
+            {
+                self.report.disconnected(failure);
+                self.pending.retry_at = Some(Instant::now() + RETRY_DELAY);
+                return Ok(());
             }
-            self.report
-                .warn(&format!("the latest point cannot be restored: {problem}; taking a new snapshot"));
-            // A snapshot in progress may be from before the loss.
-            (self.needs_snapshot, self.download) = (true, None);
-            return Ok(());
+            stored => stored?,
         }
-        self.is_repairing = false;
-        // A job that runs once ends by itself. A change of keys has been noticed above, and stops the earlier job.
-        if !self.options.once {
-            self.writer.claim(&self.store).await?;
+        if self.restorable().is_some() && self.reported.is_none_or(|(_, at)| at.elapsed() >= REPORT_INTERVAL)
+        {
+            self.inspector.inspect();
         }
+        Ok(())
+    }
+
+    async fn act_on(&mut self, finding: Finding) -> Result {
+        match finding {
+            Finding::Intact => {
+                self.repair_delay = Duration::ZERO;
+                self.report_progress().await?;
+            }
+            Finding::Unknown => self.report_progress().await?,
+            Finding::Lost(problem) => self.repair(&problem).await?,
+            Finding::Unusable(failure) if self.options.once => return Err(failure),
+            Finding::Unusable(failure) => {
+                let hint = failure.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+                self.report.warn(&format!("the backup cannot be restored: {failure}{hint}"));
+                // Inspect again when the next report would be due.
+                self.reported = self.coverage.map(|coverage| (coverage, Instant::now()));
+            }
+            Finding::Pruned(Ok(Deleted { files: 0, .. })) => {}
+            Finding::Pruned(Ok(Deleted { files, bytes })) => {
+                (self.on_event)(Event::Deleted { files, bytes })?
+            }
+            Finding::Pruned(Err(failure)) if self.options.once => self.pruning_failure = Some(failure),
+            Finding::Pruned(Err(failure)) => {
+                self.report.warn(&format!("expired files stay until after the next snapshot: {failure}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Schedules the snapshot that replaces a lost file.
+    async fn repair(&mut self, problem: &str) -> Result {
+        let delay = self.repair_delay;
+        if self.options.once && !delay.is_zero() {
+            return Err(Error::other(format!("{} keeps losing files: {problem}", self.store.location())));
+        }
+        let when = if delay.is_zero() { String::new() } else { format!(" in {} s", delay.as_secs()) };
+        self.report
+            .warn(&format!("the latest point cannot be restored: {problem}; taking a new snapshot{when}"));
+        self.needs_snapshot = true;
+        self.repair_at = Instant::now() + delay;
+        self.repair_delay = (delay * 2).clamp(REPORT_INTERVAL, REPAIR_DELAY_MAX);
+        // A snapshot in progress may be from before the loss.
+        self.download.abort().await;
+        Ok(())
+    }
+
+    async fn report_progress(&mut self) -> Result {
+        let Some(coverage) = self.restorable() else { return Ok(()) };
         let backup = v1::Backup {
             name: self.options.name.clone(),
             time_ms: coverage.time_ms,
@@ -489,7 +641,7 @@ impl<'a> Archiver<'a> {
             }
             Err(failure) => return Err(failure),
         }
-        self.reported = Some(Instant::now());
+        self.reported = Some((coverage, Instant::now()));
         Ok(())
     }
 
@@ -500,55 +652,40 @@ impl<'a> Archiver<'a> {
     }
 
     fn is_snapshot_due(&self) -> bool {
-        if self.needs_snapshot || self.options.once && self.snapshot.is_own {
+        if self.survey.is_running() || Instant::now() < self.repair_at {
+            return false;
+        }
+        if self.options.once && self.snapshot.is_own {
             return self.needs_snapshot;
         }
-        let is_old = self.snapshot.age() >= self.options.snapshot_every;
-        is_old
-            || self.snapshot.has_old_keys
-            || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
+        self.needs_snapshot || self.snapshot.is_outdated(self.options.snapshot_every)
     }
 
-    /// Returns a future that downloads a snapshot into the backup. The log must keep streaming during the
-    /// download, or else the member could purge the entries after the snapshot before they are archived.
-    fn begin_snapshot(&self) -> SnapshotDownload<'a> {
-        let (store, mut cluster) = (self.store.clone(), self.cluster.duplicate());
-        Box::pin(async move { snapshots::take(&store, &mut cluster).await })
+    /// Starts to download a snapshot into the backup. The log must keep streaming during the download, or else the
+    /// member could purge the entries after the snapshot before they are archived.
+    fn begin_snapshot(&mut self) {
+        let store = self.store.clone();
+        let mut cluster = self.cluster.duplicate();
+        self.download.start(async move { snapshots::take(&store, &mut cluster).await });
     }
 
     async fn finish_snapshot(&mut self, StoredObject { object, bytes }: StoredObject) -> Result {
         let Object::Snapshot { index, zxid, time_ms } = object else { return Ok(()) };
-        self.snapshot =
-            LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true, has_old_keys: false };
+        self.snapshot = LastSnapshot { time_ms: now_ms(), bytes, is_own: true, ..LastSnapshot::default() };
         self.needs_snapshot = false;
-        self.inventory.add(StoredObject { object, bytes });
+        self.inspector.inventory.add(StoredObject { object, bytes });
         // With the log up to this snapshot, the previous snapshot can replace it.
         self.target_index = self.target_index.max(index);
         self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid }));
         (self.on_event)(Event::Snapshot { time_ms, zxid, bytes })?;
-        self.flush_and_report().await?;
-        self.pruning = self.begin_pruning();
-        Ok(())
+        self.prune();
+        self.flush().await
     }
 
-    /// Returns a future that finds the oldest snapshot that the `--keep` period needs, or `None` without `--keep`. It
-    /// downloads that snapshot to verify it, so the log must keep streaming meanwhile.
-    fn begin_pruning(&self) -> Option<Pruning<'a>> {
-        let keep = self.options.keep?;
-        let (store, inventory, report) = (self.store.clone(), self.inventory.clone(), self.report);
-        Some(Box::pin(async move { snapshots::oldest_needed(&store, keep, &inventory, report).await }))
-    }
-
-    /// Deletes the backup files from before the `oldest` snapshot that is needed.
-    async fn finish_pruning(&mut self, oldest: Option<Object>) -> Result {
-        let (files, bytes) = match oldest {
-            Some(oldest) => snapshots::delete_before(&self.store, &oldest).await?,
-            None => (0, 0),
-        };
+    fn prune(&mut self) {
         self.has_pruned = true;
-        if files == 0 {
-            return Ok(());
+        if let Some(keep) = self.options.keep {
+            self.inspector.prune(keep);
         }
-        (self.on_event)(Event::Deleted { files, bytes })
     }
 }

@@ -9,13 +9,13 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::path::Path as Key;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::{DELIMITER, Path as Key};
 use object_store::{
     ClientConfigKey, Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
     RetryConfig, WriteMultipart,
@@ -37,6 +37,8 @@ const RETRIES_MAX: u32 = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A request fails after this long without a byte of its response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an upload waits for the check of its size.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An upload fails if it is slower than this, in bytes per second.
 const UPLOAD_RATE_MIN: usize = 64 << 10;
 /// A timeout so long that it is effectively disabled. The S3 client builder cannot unset a timeout without
@@ -126,14 +128,21 @@ impl Bucket {
     pub async fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let found = match self.store.get(&self.key(name)).await {
             Ok(found) => found.bytes().await,
-            Err(StoreError::NotFound { .. }) => {
-                // A missing bucket also yields `NotFound`, so list the bucket to detect that case.
-                self.names().await?;
+            Err(error @ StoreError::NotFound { .. }) if !Response::of(&error).lacks_bucket() => {
                 return Ok(None);
             }
             Err(error) => Err(error),
         };
-        found.map(|bytes| Some(bytes.to_vec())).map_err(|error| self.failed("read", &error))
+        found.map(|bytes| Some(bytes.to_vec())).map_err(|error| self.failed_on("read", name, &error))
+    }
+
+    /// Returns the size of an object, or `None` if it does not exist.
+    pub async fn size(&self, name: &str) -> Result<Option<u64>> {
+        match self.store.head(&self.key(name)).await {
+            Ok(found) => Ok(Some(found.size)),
+            Err(StoreError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed_on("read", name, &error)),
+        }
     }
 
     /// Reads the first bytes of an object.
@@ -142,35 +151,40 @@ impl Bucket {
             Ok(start) => Ok(start.to_vec()),
             // An object that was pruned or moved to cold storage must not keep the backup from adding new ones.
             Err(StoreError::NotFound { .. } | StoreError::PermissionDenied { .. }) => Ok(Vec::new()),
-            Err(error) => Err(self.failed("read", &error)),
+            Err(error) => Err(self.failed_on("read", name, &error)),
         }
     }
 
-    /// Returns the name and size of each object directly under the backup's prefix. Objects in subfolders are
-    /// skipped, because they may belong to another backup.
-    pub async fn names(&self) -> Result<Vec<(String, u64)>> {
-        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let listed = listed.map_err(|error| self.failed("list", &error))?.objects.into_iter();
-        // Web consoles create a folder as an empty object that is named after the prefix.
-        let files = listed.filter(|found| found.location != self.prefix);
-        Ok(files.filter_map(|found| Some((found.location.filename()?.to_owned(), found.size))).collect())
-    }
-
-    /// Like [`Bucket::names`], for the names that sort after `offset`. A listing costs one request for 1,000 objects.
-    pub async fn names_after(&self, offset: &str) -> Result<Vec<(String, u64)>> {
-        let mut listed = self.store.list_with_offset(Some(&self.prefix), &self.key(offset));
+    /// Returns the name and size of each object directly under the backup's prefix, or of those that sort after
+    /// `offset`. A listing costs one request for 1,000 objects. A subfolder, which may hold another backup, counts as one.
+    pub async fn names(&self, offset: Option<&str>) -> Result<Vec<(String, u64)>> {
+        let folder = (!self.prefix.as_ref().is_empty()).then(|| format!("{}{DELIMITER}", self.prefix));
+        let mut options = PaginatedListOptions {
+            offset: offset.map(|offset| self.key(offset).to_string()),
+            delimiter: Some(DELIMITER.into()),
+            ..PaginatedListOptions::default()
+        };
         let mut names = Vec::new();
-        while let Some(found) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
-            let name = found.location.filename().filter(|name| self.key(name) == found.location);
-            names.extend(name.map(|name| (name.to_owned(), found.size)));
+        loop {
+            let page = self.store.list_paginated(folder.as_deref(), options.clone()).await;
+            let page = page.map_err(|error| self.failed("list", &error))?;
+            for found in page.result.objects {
+                // Web consoles create a folder as an empty object that is named after the prefix.
+                let name = found.location.filename().filter(|name| self.key(name) == found.location);
+                names.extend(name.map(|name| (name.to_owned(), found.size)));
+            }
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(names);
+            }
         }
-        Ok(names)
     }
 
     /// Creates an object unless it exists. Returns the bytes that the store has confirmed under `name`.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<Bytes> {
+        // The operator has promised a single writer, so a failure of this check need not prevent the upload.
         if !self.is_conditional
-            && let Some(existing) = self.read(name).await?
+            && let Ok(Some(existing)) = self.read(name).await
         {
             return Ok(existing.into());
         }
@@ -225,19 +239,21 @@ impl Bucket {
     }
 
     /// Uploads a local file with a multipart upload, and checks the size of the result.
-    pub async fn upload(&self, name: &str, path: &Path) -> Result {
+    pub async fn upload(&self, name: &str, file: File) -> Result {
+        let sent = file.metadata().map_err(unreadable_copy)?.len();
         let upload = self.send(0, self.uploads.put_multipart(&self.key(name))).await?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
-        if let Err(failure) = self.upload_parts(&mut upload, path).await {
+        if let Err(failure) = self.upload_parts(&mut upload, file).await {
             // Best effort: the bucket keeps the parts of an upload that is neither completed nor aborted.
             let _ = self.send(0, upload.abort()).await;
             return Err(failure);
         }
         self.send((CONCURRENCY + 1) * PART_BYTES, upload.finish()).await?;
-        let sent = std::fs::metadata(path).map_err(|error| Error::in_file(path, error))?.len();
-        let stored = self.send(0, self.store.head(&self.key(name))).await?.size;
-        if stored != sent {
-            self.remove(name).await?;
+        // If the size is unknown, the store's acknowledgement counts. The next inspection checks it again.
+        if let Ok(Ok(Some(stored))) = tokio::time::timeout(SIZE_TIMEOUT, self.size(name)).await
+            && stored != sent
+        {
+            let _ = self.remove(name).await; // the error below matters more
             return Err(Error::unavailable(format!(
                 "{} stored {stored} of the {sent} bytes of {name}",
                 self.location
@@ -246,12 +262,10 @@ impl Bucket {
         Ok(())
     }
 
-    async fn upload_parts(&self, upload: &mut WriteMultipart, path: &Path) -> Result {
-        let failed = |error: std::io::Error| Error::other(format!("cannot read {}: {error}", path.display()));
-        let mut file = File::open(path).map_err(failed)?;
+    async fn upload_parts(&self, upload: &mut WriteMultipart, mut file: File) -> Result {
         let mut part = vec![0; PART_BYTES];
         loop {
-            let count = file.read(&mut part).map_err(failed)?;
+            let count = file.read(&mut part).map_err(unreadable_copy)?;
             if count == 0 {
                 return Ok(());
             }
@@ -287,7 +301,7 @@ impl Bucket {
                 .await
             {
                 Err(StoreError::NotFound { .. }) => return Err(super::deleted(name)),
-                found => found.map_err(|error| self.failed("read", &error))?,
+                found => found.map_err(|error| self.failed_on("read", name, &error))?,
             };
             // Never join the parts of two versions of an object.
             e_tag = found.meta.e_tag.clone();
@@ -304,7 +318,7 @@ impl Bucket {
                     Ok(None) => {
                         return Err(Error::unavailable(format!("the download of {name} ended early")));
                     }
-                    Err(error) => return Err(self.failed("read", &error)),
+                    Err(error) => return Err(self.failed_on("read", name, &error)),
                 }
             }
         }
@@ -313,7 +327,7 @@ impl Bucket {
     pub async fn remove(&self, name: &str) -> Result {
         match self.store.delete(&self.key(name)).await {
             Err(error) if !matches!(error, StoreError::NotFound { .. }) => {
-                Err(self.failed("delete from", &error))
+                Err(self.failed_on("delete", name, &error))
             }
             _ => Ok(()),
         }
@@ -326,6 +340,14 @@ impl Bucket {
     fn failed(&self, action: &str, error: &StoreError) -> Error {
         Response::of(error).into_error(&format!("cannot {action} {}", self.location))
     }
+
+    fn failed_on(&self, action: &str, name: &str, error: &StoreError) -> Error {
+        self.failed(&format!("{action} {name} in"), error)
+    }
+}
+
+fn unreadable_copy(error: std::io::Error) -> Error {
+    Error::other(format!("cannot read a temporary file in {}: {error}", std::env::temp_dir().display()))
 }
 
 /// Rejects an `http://` endpoint unless `AWS_ALLOW_HTTP` is set.

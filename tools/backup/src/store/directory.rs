@@ -82,6 +82,15 @@ impl Directory {
         start
     }
 
+    /// Returns the size of a file, or `None` if it does not exist.
+    pub fn size(&self, name: &str) -> Result<Option<u64>> {
+        match std::fs::metadata(self.path(name)) {
+            Ok(metadata) => Ok(Some(metadata.len())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::in_file(&self.path(name), error)),
+        }
+    }
+
     pub fn names(&self) -> Result<Vec<(String, u64)>> {
         let entries = std::fs::read_dir(&self.path).map_err(|error| self.failed("read", &error))?;
         let named = entries.filter_map(|entry| {

@@ -8,7 +8,7 @@ mod location;
 mod response;
 
 use std::cell::RefCell;
-use std::path::PathBuf;
+use std::fs::File;
 
 use bytes::Bytes;
 
@@ -45,14 +45,6 @@ enum Backend {
 pub struct StoredObject {
     pub object: Object,
     pub bytes: u64,
-}
-
-/// A backup file that is readable on the local file system.
-pub(crate) struct LocalFile {
-    pub path: PathBuf,
-    /// The temporary local copy of a file from a bucket, which is deleted on drop. `None` for a directory
-    /// store.
-    _copy: Option<PartialFile>,
 }
 
 /// A bucket's expiry rule deletes `archive.json` first, because it is the oldest file.
@@ -134,19 +126,17 @@ impl Store {
     fn lock(&mut self) -> Result {
         match &mut self.backend {
             Backend::Directory(directory) => directory.lock(),
+            // A bucket has no lock. Two jobs only store some entries twice.
             #[cfg(feature = "s3")]
             Backend::Bucket(_) => Ok(()),
         }
     }
 
-    /// Returns whether a lock keeps other jobs out. A bucket has none.
-    pub(crate) fn has_lock(&self) -> bool {
-        matches!(self.backend, Backend::Directory(_))
-    }
-
     /// Raises the backup's format, so that no job of any release adds plaintext again.
     async fn mark_encrypted(&mut self) -> Result {
-        self.overwrite(Archive::NAME, &self.encode_archive(&self.cluster())).await?;
+        let mut partial = self.begin()?;
+        partial.append(&self.encode_archive(&self.cluster()))?;
+        self.replace(partial, Archive::NAME).await?;
         // The lock is on the file that was replaced.
         self.lock()
     }
@@ -181,19 +171,29 @@ impl Store {
 
     /// Fails if another job has encrypted the backup, to which this one would add plaintext.
     async fn check_format(&self) -> Result {
-        if self.public_keys.is_empty() && !self.has_lock() {
-            self.keep_archive().await?;
+        // A directory's lock keeps other jobs out.
+        if self.public_keys.is_empty() && !matches!(self.backend, Backend::Directory(_)) {
+            self.keep_archive().await.map_err(Error::retryable)?;
         }
         Ok(())
     }
 
     /// Writes `archive.json` again if it is gone, because no restore works without it.
+    ///
+    /// # Errors
+    /// Unavailable if the file cannot be read, and a conflict if this job would add plaintext to an encrypted backup.
     pub(crate) async fn keep_archive(&self) -> Result {
-        match self.read_archive(Archive::NAME).await? {
-            Some(archive) if archive.format == Archive::ENCRYPTED_FORMAT => self.require_public_keys(),
-            Some(_) => Ok(()),
-            None => self.write_archive(Archive::NAME, &self.cluster()).await,
+        let Some(text) = self.read(Archive::NAME).await.map_err(Error::retryable)? else {
+            let written = self.write_archive(Archive::NAME, &self.cluster()).await;
+            return written.map_err(|failure| match failure.is_conflict() {
+                true => failure,
+                false => Error::other(format!("{} is missing: {failure}", Archive::NAME)),
+            });
+        };
+        if self.decode_archive(Archive::NAME, &text)?.format == Archive::ENCRYPTED_FORMAT {
+            self.require_public_keys()?;
         }
+        Ok(())
     }
 
     fn require_public_keys(&self) -> Result {
@@ -280,7 +280,7 @@ impl Store {
     }
 
     /// Reads a small file, if it exists.
-    pub(crate) async fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
+    async fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
         match &self.backend {
             Backend::Directory(directory) => directory.read(name),
             #[cfg(feature = "s3")]
@@ -288,22 +288,13 @@ impl Store {
         }
     }
 
-    /// Writes a small file, whether or not it exists.
-    pub(crate) async fn overwrite(&self, name: &str, bytes: &[u8]) -> Result {
-        let mut partial = match &self.backend {
-            Backend::Directory(_) => self.begin()?,
-            // A snapshot's download may be using the usual temporary file.
-            #[cfg(feature = "s3")]
-            Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join(format!("quorate-{name}")))?,
-        };
-        partial.append(bytes)?;
-        self.replace(partial, name).await
+    async fn read_archive(&self, name: &str) -> Result<Option<Archive>> {
+        self.read(name).await?.map(|text| self.decode_archive(name, &text)).transpose()
     }
 
-    async fn read_archive(&self, name: &str) -> Result<Option<Archive>> {
-        let Some(text) = self.read(name).await? else { return Ok(None) };
+    fn decode_archive(&self, name: &str, text: &[u8]) -> Result<Archive> {
         let location = self.location();
-        let archive: Archive = serde_json::from_slice(&text).map_err(|error| {
+        let archive: Archive = serde_json::from_slice(text).map_err(|error| {
             Error::other(format!("{name} in {location} is damaged: {error}")).with_hint(
                 r#"replace its contents with {"format":1,"cluster_id":"ID"}; the backup files hold the data"#,
             )
@@ -318,7 +309,7 @@ impl Store {
                 Error::other(what).with_hint("install the release that wrote the backup, or a newer one")
             );
         }
-        Ok(Some(archive))
+        Ok(archive)
     }
 
     /// Lists all file names with their sizes in bytes.
@@ -326,7 +317,7 @@ impl Store {
         match &self.backend {
             Backend::Directory(directory) => directory.names(),
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.names().await,
+            Backend::Bucket(bucket) => bucket.names(None).await,
         }
     }
 
@@ -344,8 +335,17 @@ impl Store {
                 directory.names()?.into_iter().filter(|(name, _)| *name > offset).collect()
             }
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.names_after(&offset).await?,
+            Backend::Bucket(bucket) => bucket.names(Some(&offset)).await?,
         }))
+    }
+
+    /// Requests the size of one file. Returns `None` if it does not exist.
+    pub(crate) async fn size(&self, object: &Object) -> Result<Option<u64>> {
+        match &self.backend {
+            Backend::Directory(directory) => directory.size(&object.name()),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.size(&object.name()).await,
+        }
     }
 
     /// Stores a log segment, and returns its size. An existing file counts only if it has the same entries.
@@ -387,7 +387,7 @@ impl Store {
         match &self.backend {
             Backend::Directory(directory) => PartialFile::create(&directory.path(DOWNLOAD)),
             #[cfg(feature = "s3")]
-            Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join("quorate-snapshot")),
+            Backend::Bucket(_) => PartialFile::unnamed(),
         }
     }
 
@@ -402,25 +402,25 @@ impl Store {
         match &self.backend {
             Backend::Directory(directory) => partial.finish(&directory.path(name)),
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.upload(name, partial.path()).await,
+            Backend::Bucket(bucket) => bucket.upload(name, partial.reader()?).await,
         }
     }
 
-    /// Returns a local path for `object`, downloading it first if necessary.
-    pub(crate) async fn fetch(&self, object: &Object) -> Result<LocalFile> {
+    /// Opens `object`, downloading it first if necessary. The inner error is that of an unreadable local file.
+    pub(crate) async fn fetch(&self, object: &Object) -> Result<std::io::Result<File>> {
         match &self.backend {
             Backend::Directory(directory) => {
                 let path = directory.path(&object.name());
                 match path.try_exists() {
                     Ok(false) => Err(deleted(&object.name())),
-                    _ => Ok(LocalFile { path, _copy: None }),
+                    _ => Ok(File::open(path)),
                 }
             }
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => {
-                let mut copy = PartialFile::create(&std::env::temp_dir().join(object.name()))?;
+                let mut copy = PartialFile::unnamed()?;
                 bucket.download(&object.name(), &mut copy).await?;
-                Ok(LocalFile { path: copy.path().to_owned(), _copy: Some(copy) })
+                Ok(Ok(copy.reader()?))
             }
         }
     }

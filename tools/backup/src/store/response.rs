@@ -29,6 +29,11 @@ impl Response {
                 && ["notimplemented", "if-none-match", "conditional"].iter().any(|word| text.contains(word))
     }
 
+    /// Returns whether the bucket does not exist. A missing object has the same status.
+    pub fn lacks_bucket(&self) -> bool {
+        self.element("Code") == Some("NoSuchBucket")
+    }
+
     /// Returns the error to report, whose message starts with `action`.
     pub fn into_error(self, action: &str) -> Error {
         let code = self.element("Code");
@@ -39,12 +44,18 @@ impl Response {
             (None, _) => self.text.lines().next().unwrap_or_default().into(),
         };
         let message = format!("{action}: {detail}");
+        let concerns_checksum =
+            ["checksum", "content-md5"].iter().any(|word| detail.to_lowercase().contains(word));
         match (self.status, code.unwrap_or_default()) {
             (_, "NoSuchBucket") => Error::other(format!("{action}: the bucket does not exist")),
             (_, "RequestTimeout" | "IncompleteBody" | "NoSuchUpload") => Error::unavailable(message),
             (_, "RequestTimeTooSkewed") => Error::other(message).with_hint("correct this machine's clock"),
             (_, "InvalidObjectState") => Error::other(message)
                 .with_hint("restore the backup's objects from their archive storage class"),
+            (Some(400 | 501), _) if concerns_checksum => Error::other(message).with_hint(
+                "set AWS_CHECKSUM_ALGORITHM=sha256 for a bucket with Object Lock, and unset it for a store that \
+                 rejects checksums",
+            ),
             (Some(301), _) | (_, "AuthorizationHeaderMalformed") => {
                 Error::other(message).with_hint("set AWS_REGION to the bucket's region")
             }
