@@ -478,6 +478,30 @@ impl Service {
         }
         delta
     }
+
+    /// Returns whether a setting that [`Service::since`] does not report differs from `old`. [`Delta`] cannot get
+    /// further fields, because programs may construct one.
+    #[doc(hidden)]
+    pub fn has_other_changes_since(&self, old: &Service) -> bool {
+        // This pattern names every field, so that a new one cannot be forgotten.
+        let Service {
+            routes,
+            keys,
+            identity,
+            unreadable: _,
+            entries: _,
+            policy: _,
+            name: _,
+            version: _,
+            contiguous: _,
+            warnings: _,
+            id_hashing: _,
+            ring: _,
+            owning: _,
+            base: _,
+        } = self;
+        *routes != old.routes || *keys != old.keys || *identity != old.identity
+    }
 }
 
 impl ServiceRing {
