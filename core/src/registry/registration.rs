@@ -134,7 +134,7 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
 
 /// Builds the write that changes a registered instance's mode. It updates the instance like [`change`], and
 /// also creates, updates or deletes the [maintenance node](ServiceName::maintenance_path), a znode that keeps
-/// an ephemeral instance in maintenance across restarts. `has_marker` is whether that znode exists.
+/// an ephemeral or synced instance in maintenance across restarts. `has_marker` is whether that znode exists.
 ///
 /// # Errors
 /// Fails if [`validate`] rejects the instance.
@@ -144,8 +144,10 @@ pub fn change_mode(
     instance: &Instance,
     has_marker: bool,
 ) -> Result<Operation, Error> {
+    // Such a record disappears while its process restarts.
+    let is_transient = existing.owner != SessionId(0) || super::source::of(&existing.instance).is_some();
     let marker = match instance.mode {
-        Mode::Maintenance if has_marker || existing.owner != SessionId(0) => {
+        Mode::Maintenance if has_marker || is_transient => {
             Some(write_maintenance(service, instance, has_marker))
         }
         Mode::Serving if has_marker => {

@@ -19,6 +19,11 @@ use super::{Health, Instance};
 pub const ROOT: &str = "/quorate/sources";
 /// The metadata key whose value names an instance's source.
 pub const SOURCE_KEY: &str = "quorate-source";
+/// The metadata key whose value is the id that the instance has in its source, unless the registry's id is derived
+/// from that one.
+pub const ORIGINAL_ID_KEY: &str = "quorate-id";
+/// The metadata key whose value is the weight that the source has given the instance, if it is not the default.
+pub const WEIGHT_KEY: &str = "quorate-weight";
 /// The metadata key that marks an instance as stale.
 const STALE_KEY: &str = "quorate-stale";
 /// The reason of an instance that is critical only because it is stale. It is part of the stored format.

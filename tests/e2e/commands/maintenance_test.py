@@ -36,8 +36,8 @@ def test_an_expired_instance_returns_in_maintenance(cluster, stack):
     # Members delete the nodes of an empty service after a while.
     cluster.cli("delete", "--recursive", "/quorate/registry/default")
 
-    not_found = status("drain", "web", "a")
-    assert not_found != 0
+    not_found = 3
+    assert status("drain", "web", "a") == not_found
     assert status("maintenance", "web", "mistyped") == status("maintenance", "mistyped", "a") == not_found
     cluster.cli("service", "maintenance", "web", "a", "--reason=unknown")
     assert "not registered" in text("resume", "web", "a")

@@ -70,7 +70,7 @@ def test_instances_follow_their_nodes(sync):
     sync.register("web/a", 1)
     sync.start()
     sync.expect({"127.0.0.1:1": "passing"})
-    assert "has an open ACL" in sync.log()
+    eventually(lambda: "has an open ACL" in sync.log())
     [first] = sync.instances()
 
     # The process restarts before its old node has expired.
@@ -87,6 +87,18 @@ def test_instances_follow_their_nodes(sync):
     sync.expect({"127.0.0.1:3": "passing"}, "Order_Service")
     sync.cli.run("delete", "-r", f"/{sync.name}")
     sync.expect({})
+
+
+def test_each_node_through_which_a_stranger_can_add_an_address_is_reported(sync):
+    sync.register("web/a", 1)
+    nodes = [f"/{sync.name}{below}" for below in ("", "/web", "/web/a")]
+    sync.start()
+    for node in nodes:
+        eventually(lambda node=node: f"{node} has an open ACL" in sync.log())
+        sync.cli.run(ANN, "acl", "set", node, "auth::cdrwa", "world:anyone:r")
+    sync.cli.run(ANN, "create", f"/{sync.name}/z", "--acl=world:anyone:ra")
+    eventually(lambda: f"/{sync.name}/z has an open ACL" in sync.log())
+    assert sync.log().count("has an open ACL") == len(nodes) + 1
 
 
 def test_an_invalid_node_costs_only_itself(sync):
@@ -219,14 +231,19 @@ def test_host_names_are_followed_and_survive_an_outage_of_dns(sync, work):
     sync.expect({})
 
 
-def test_the_manual_grants_the_rights_that_a_syncer_needs(stack, work):
-    cluster = stack.enter_context(Cluster(1, "--default-access=deny"))
+@pytest.mark.parametrize("default_access", ["allow", "deny"])
+def test_the_manual_grants_the_rights_that_a_syncer_needs_and_keeps_strangers_out(stack, default_access):
+    cluster = stack.enter_context(Cluster(1, f"--default-access={default_access}"))
     admin = cluster.superuser
     token = admin.run("token", "create", "zookeeper-sync").strip()
     for line in (ROOT / "docs/reference/zookeeper-sync.md").read_text().splitlines():
         if line.startswith("$ quorate "):
             admin.run(*line.split()[2:])
-    admin.run("put", "/services/web/a", '{"address": "127.0.0.1", "port": 1}')
+    record = '{"address": "127.0.0.1", "port": 1}'
+    cluster.cli.run(f"--auth=token:{admin.run('token', 'create', 'legacy').strip()}", "put", "/services/web/a", record)
+    # The nodes have open ACLs, like Curator's.
+    cluster.cli.denial("create", "/services/web/stranger", record)
+    cluster.cli.denial("set", "/services/web/a", record)
 
     command = [*cluster.cli.command, f"--auth=token:{token}", "zookeeper", "sync", "--namespace=legacy"]
     stack.callback(stack.enter_context(subprocess.Popen(command)).kill)

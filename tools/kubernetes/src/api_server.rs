@@ -219,9 +219,11 @@ fn slice(object: discovery::v1::EndpointSlice) -> Slice {
 
 fn endpoint(object: discovery::v1::Endpoint) -> Option<Endpoint> {
     let conditions = object.conditions.unwrap_or_default();
+    let target = object.target_ref.unwrap_or_default();
     Some(Endpoint {
         address: object.addresses.into_iter().next()?,
-        pod: object.target_ref.and_then(|target| target.name),
+        pod: target.name,
+        uid: target.uid.unwrap_or_default(),
         zone: object.zone.unwrap_or_default(),
         ready: conditions.ready,
         serving: conditions.serving,

@@ -4,11 +4,11 @@
 
 use quorate_core::registry::instance::{PORTS_MAX, TEXT_BYTES_MAX, WEIGHT_MAX};
 use quorate_core::registry::names::{check_text, scoped_label, to_label};
-use quorate_core::registry::source::SOURCE_KEY;
+use quorate_core::registry::source::{SOURCE_KEY, WEIGHT_KEY};
 use quorate_core::registry::{
     Departure, Health, Instance, InstanceState, Mode, RingKey, ServiceName, registration,
 };
-use quorate_sources::{Desired, Extent};
+use quorate_sources::{Desired, Extent, is_same_process};
 
 use crate::Options;
 use crate::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
@@ -72,7 +72,7 @@ pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     // The syncer's own drain ends when Kubernetes says so.
     let is_own_drain = is_drained && stored.reason == TERMINATING;
     let mut merged = if is_own_drain {
-        Instance { load: stored.load, ..desired.clone() }
+        quorate_sources::merge(desired, &Instance { mode: Mode::Serving, ..stored.clone() })
     } else {
         quorate_sources::merge(desired, stored)
     };
@@ -81,7 +81,7 @@ pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
         merged.reason = "the pod is not ready".into();
     }
     // With this reason, an operator's drain would count as the syncer's own.
-    if is_drained && !is_own_drain && stored.address == desired.address && merged.reason == TERMINATING {
+    if is_drained && !is_own_drain && is_same_process(desired, stored) && merged.reason == TERMINATING {
         merged.reason.clear();
     }
     merged
@@ -91,7 +91,7 @@ pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
 fn has_been_ready(desired: &Instance, stored: &Instance) -> bool {
     let state = InstanceState::from(stored);
     let was_terminating = state.departure.is_some() || stored.reason == TERMINATING;
-    stored.address == desired.address && !was_terminating && !state.has_never_passed()
+    is_same_process(desired, stored) && !was_terminating && !state.has_never_passed()
 }
 
 /// Adds the endpoints of one Service within `extent`, if it is selected. `has_ready` is whether the service has a pod
@@ -183,6 +183,9 @@ impl<'a> Settings<'a> {
         let mut template = Instance::new("", "", 0);
         template.ports.clear();
         template.weight = self.weight;
+        if self.weight != 1 {
+            template.metadata.insert(WEIGHT_KEY.into(), self.weight.to_string());
+        }
         template.version = self.release.into();
         // Kubernetes sends nothing to a pod that is not ready, however few are.
         template.set_allows_panic(false);
@@ -216,6 +219,9 @@ impl<'a> Settings<'a> {
 fn instance(source: &str, endpoint: &Endpoint, mut instance: Instance, has_ready: bool) -> Instance {
     instance.address = endpoint.address.trim_end_matches('.').into();
     instance.id = scoped_label(source, &endpoint.pod.clone().unwrap_or_else(|| instance.endpoint("")));
+    // A UID starts with eight random hexadecimal digits. The syncer only compares generations for equality.
+    let digits = endpoint.uid.get(..8).unwrap_or_default();
+    instance.generation = u64::from_str_radix(digits, 16).unwrap_or(0);
     instance.locality.zone = label_or_empty(&endpoint.zone);
     instance.metadata.insert(SOURCE_KEY.into(), source.into());
     instance.metadata.extend(endpoint.pod.clone().map(|pod| ("pod".into(), pod)));

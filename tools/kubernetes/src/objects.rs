@@ -79,6 +79,8 @@ pub struct Endpoint {
     pub address: String,
     /// The pod's name.
     pub pod: Option<String>,
+    /// The pod's UID, or empty. It tells a pod from an earlier one with the same name.
+    pub uid: String,
     /// Its node's zone, or empty.
     pub zone: String,
     /// The condition `ready`.

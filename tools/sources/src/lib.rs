@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub use self::queue::Extent;
 pub use self::replica::run;
-pub use self::source::{Desired, Event, Scope, Source, merge};
+pub use self::source::{Desired, Event, Scope, Source, is_same_process, merge};
 
 /// The settings that all kinds of sources have.
 #[derive(Debug, Clone, Default)]

@@ -3,6 +3,7 @@
 //! Every write of an instance is fenced by the source's lock, and conditional on what was read. So reads need no quorum.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -14,9 +15,10 @@ use quorate::{
 use quorate_core::access::teams;
 use quorate_core::registry::Mode;
 use quorate_core::registry::layout::{self, RegistryPath, classify};
-use quorate_core::registry::plan::with_modes;
+use quorate_core::registry::plan::{Inheritance, with_modes};
 use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Instance, KeyOptions, RingKey, ServiceName};
+use quorate_core::tree::path::join;
 
 use crate::{Desired, Extent, Scope};
 
@@ -42,6 +44,23 @@ pub(crate) struct Reconciled {
     pub deleted: usize,
     /// Whether the new instances and the policy could be written too.
     pub additions: Result<()>,
+}
+
+/// The reasons in a service's [maintenance nodes](ServiceName::maintenance_path), by instance id.
+#[derive(Default)]
+struct Markers(BTreeMap<String, Vec<u8>>);
+
+impl Markers {
+    /// Returns the record of a new process, which is in maintenance if its predecessor was.
+    fn apply(&self, mut instance: Instance) -> Instance {
+        let reason = self.0.get(&instance.id).map(Vec::as_slice);
+        Inheritance::Maintenance.pass_on_mode(&mut instance, None, reason);
+        instance
+    }
+}
+
+fn is_draining(entry: &Entry) -> bool {
+    matches!(entry.instance.mode, Mode::Draining { .. })
 }
 
 /// Services that may have changed in the registry.
@@ -70,7 +89,11 @@ impl<'a> Registry<'a> {
         let is_taken =
             |instance: &&Instance| stored.binary_search_by(|child| child.name.cmp(&instance.id)).is_ok();
         let missing = desired.instances.values().filter(|instance| !own.contains_key(&instance.id));
-        let (taken, mut added): (Vec<_>, Vec<_>) = missing.partition(is_taken);
+        let (taken, added): (Vec<_>, Vec<_>) = missing.partition(is_taken);
+        // The record of a drained instance does not show whether its successor is in maintenance.
+        let needs_markers = !added.is_empty() || own.values().any(is_draining);
+        let markers = if needs_markers { self.markers(name).await? } else { Markers::default() };
+        let mut added = Vec::from_iter(added.into_iter().map(|instance| markers.apply(instance.clone())));
         if let Some(instance) = taken.first() {
             additions =
                 Err(Error::BadArguments(format!("an instance of another origin has the id {}", instance.id)));
@@ -86,20 +109,20 @@ impl<'a> Registry<'a> {
                 created => created,
             });
         }
-        Ok(Reconciled { deleted: self.update(name, &own, desired).await?, additions })
+        Ok(Reconciled { deleted: self.update(name, &own, desired, &markers).await?, additions })
     }
 
     /// Creates as many instances as fit. A usable one takes the place of one that gets no traffic.
     async fn create_within_quota(
         self,
         name: &ServiceName,
-        added: &[&Instance],
+        added: &[Instance],
         own: &mut BTreeMap<String, Entry>,
         desired: &Desired,
     ) -> Result<()> {
         let mut outcome = Ok(());
         for instance in added {
-            let Err(full) = self.create(name, &[instance], None).await else { continue };
+            let Err(full) = self.create(name, slice::from_ref(instance), None).await else { continue };
             let is_spare = |id: &String, entry: &mut Entry| {
                 instance.status().is_usable()
                     && entry.instance.mode != Mode::Maintenance
@@ -107,7 +130,7 @@ impl<'a> Registry<'a> {
                     && desired.instances.get(id).is_none_or(|other| !other.status().is_usable())
             };
             let Some((id, spare)) = own.extract_if(.., is_spare).next() else { return Err(full) };
-            if let Err(error) = self.create(name, &[instance], Some(&spare)).await {
+            if let Err(error) = self.create(name, slice::from_ref(instance), Some(&spare)).await {
                 own.insert(id, spare);
                 return Err(error);
             }
@@ -139,17 +162,33 @@ impl<'a> Registry<'a> {
         Ok(try_join_all(ids.iter().cloned().map(read)).await?.into_iter().flatten().collect())
     }
 
+    /// Returns the maintenance nodes that the syncer may read.
+    async fn markers(self, name: &ServiceName) -> Result<Markers> {
+        let nodes = match children(self.client, &name.path()).await {
+            Err(error) if error.kind() == ErrorKind::NoAuth => Vec::new(),
+            nodes => nodes?,
+        };
+        let prefix = name.maintenance_path("");
+        let marker = |node: Child| {
+            let id = join(&name.path(), &node.name).strip_prefix(&prefix)?.to_owned();
+            node.stat.map(|_| (id, node.data.unwrap_or_default().to_vec()))
+        };
+        Ok(Markers(nodes.into_iter().filter_map(marker).collect()))
+    }
+
     /// Changes and deletes instances, and returns how many it has deleted.
     async fn update(
         self,
         name: &ServiceName,
         own: &BTreeMap<String, Entry>,
         desired: &Desired,
+        markers: &Markers,
     ) -> Result<usize> {
         let mut changed = Vec::new();
         let mut removed = Vec::new();
         for (id, entry) in own {
-            match desired.instances.get(id).map(|instance| (self.merge)(instance, &entry.instance)) {
+            let merged = desired.instances.get(id).map(|instance| (self.merge)(instance, &entry.instance));
+            match merged.map(|merged| if is_draining(entry) { markers.apply(merged) } else { merged }) {
                 Some(instance) if instance == entry.instance => {}
                 Some(instance) => changed.push((name.instance_path(id), entry, Some(instance))),
                 None if desired.keeps_missing || desired.undetermined.contains(id) => {}
@@ -250,7 +289,7 @@ impl<'a> Registry<'a> {
     async fn create(
         self,
         name: &ServiceName,
-        instances: &[&Instance],
+        instances: &[Instance],
         replaced: Option<&Entry>,
     ) -> Result<()> {
         let mut transaction = self.transaction();

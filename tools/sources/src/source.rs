@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::stream::BoxStream;
 use quorate::Client;
+use quorate_core::registry::plan::Inheritance;
+use quorate_core::registry::source::WEIGHT_KEY;
 use quorate_core::registry::{Instance, Mode, RingKey, ServiceName};
 
 use crate::Extent;
@@ -89,16 +91,31 @@ impl Desired {
     }
 }
 
-/// Returns `desired` with what operators and the instance itself have set in its `stored` record.
+/// Returns whether two records describe the same process. A source gives each process its own generation.
+pub fn is_same_process(desired: &Instance, stored: &Instance) -> bool {
+    // Syncers up to release 0.9.0 have set no generation.
+    stored.address == desired.address && [0, desired.generation].contains(&stored.generation)
+}
+
+/// Returns `desired` with what it inherits from its `stored` record. As with a registered instance, maintenance passes
+/// to a successor, whereas a drain, a weight and a load stay with their process.
 pub fn merge(desired: &Instance, stored: &Instance) -> Instance {
-    let mut merged = Instance { load: stored.load, ..desired.clone() };
-    match stored.mode {
-        Mode::Maintenance => merged.set_mode(Mode::Maintenance, stored.maintenance_reason()),
-        // A drain lasts as long as the instance. After a window, the instance would be deleted and come back.
-        Mode::Draining { .. } if stored.address == desired.address => {
-            merged.mode = Mode::Draining { window_ms: 0 }
+    let mut merged = desired.clone();
+    let is_same_process = is_same_process(desired, stored);
+    // The source's own drain must take effect on an instance that is serving.
+    let keeps_mode = is_same_process && stored.mode != Mode::Serving;
+    let inheritance = if keeps_mode { Inheritance::Mode } else { Inheritance::Maintenance };
+    inheritance.pass_on_mode(&mut merged, Some(stored), None);
+    // After a window, the instance would be deleted, and the syncer would put it back into service.
+    if let Mode::Draining { window_ms } = &mut merged.mode {
+        *window_ms = 0;
+    }
+    if is_same_process {
+        merged.load = stored.load;
+        // A change of the weight in the source is a later decision than an operator's.
+        if desired.metadata.get(WEIGHT_KEY) == stored.metadata.get(WEIGHT_KEY) {
+            merged.weight = stored.weight;
         }
-        Mode::Draining { .. } | Mode::Serving => {}
     }
     merged
 }

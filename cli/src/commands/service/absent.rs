@@ -13,7 +13,7 @@ use crate::output::table::{Cell, Table};
 /// An absent instance in JSON output.
 #[derive(Debug, Serialize)]
 pub struct AbsentJson {
-    id: String,
+    pub id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     maintenance_reason: String,
 }

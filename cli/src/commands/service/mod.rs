@@ -11,6 +11,7 @@ mod checks;
 mod cluster_label;
 mod command;
 mod demand;
+mod ids;
 mod own_address;
 mod policy;
 mod reachability;
@@ -29,6 +30,7 @@ use quorate_core::registry::names::to_label;
 use quorate_proto::v1;
 use serde::Serialize;
 
+use self::ids::{find_any_id, find_id};
 pub use self::show::{InstanceJson, instance};
 
 use crate::api::{Call, RegistryClient};
@@ -122,26 +124,6 @@ pub fn parse_service(text: &str) -> Result<ServiceName, String> {
 /// Parses `NAME` or `NAMESPACE/NAME`, where both are DNS labels.
 fn parse_new_service(text: &str) -> Result<ServiceName, String> {
     text.parse().map_err(|error: quorate_core::error::Error| error.detail)
-}
-
-/// Returns the registry's id for an instance that the user may have named as a client of Consul's API did.
-fn find_id(instances: &[v1::Instance], given: String) -> Outcome<String> {
-    if instances.iter().any(|instance| instance.id == given) {
-        return Ok(given);
-    }
-    let aliases = instances.iter().filter_map(|instance| Some((&instance.id, instance.alias.as_ref()?)));
-    let matches: Vec<_> = aliases.filter(|(_, alias)| alias.id.eq_ignore_ascii_case(&given)).collect();
-    match matches[..] {
-        [] => Ok(given),
-        [(id, _)] => Ok(id.clone()),
-        _ => {
-            let ids: Vec<_> = matches.iter().map(|(id, alias)| format!("{id} (on {})", alias.node)).collect();
-            Err(Failure::usage(format!(
-                "several nodes have registered {given}; name one of {}",
-                ids.join(", ")
-            )))
-        }
-    }
 }
 
 /// Like [`find_id`], but fetches the instances.
@@ -272,7 +254,7 @@ async fn set_mode(
     reason: Option<String>,
 ) -> Outcome {
     let instances = list_instances(context, &service).await?;
-    let id = find_id(instances.as_deref().unwrap_or_default(), id)?;
+    let id = find_any_id(context, &service, instances.as_deref().unwrap_or_default(), id).await?;
     let is_absent = instances.is_some_and(|instances| instances.iter().all(|instance| instance.id != id));
     let request = v1::SetModeRequest {
         namespace: service.namespace().into(),
@@ -295,7 +277,8 @@ async fn set_mode(
 }
 
 async fn deregister(context: &mut Context, service: ServiceName, id: String) -> Outcome {
-    let id = resolve_id(context, &service, id).await?;
+    let instances = list_instances(context, &service).await?.unwrap_or_default();
+    let id = find_any_id(context, &service, &instances, id).await?;
     let request = v1::DeregisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),

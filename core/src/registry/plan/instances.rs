@@ -20,6 +20,25 @@ pub enum Inheritance {
     ModeAndChecks,
 }
 
+impl Inheritance {
+    /// Gives `record` the mode that it inherits from the `existing` registration, or from the data of the instance's
+    /// [maintenance node](ServiceName::maintenance_path).
+    #[doc(hidden)]
+    pub fn pass_on_mode(
+        self,
+        record: &mut Instance,
+        existing: Option<&Instance>,
+        maintenance: Option<&[u8]>,
+    ) {
+        if let Some(existing) = existing
+            && self != Inheritance::Maintenance
+        {
+            record.set_mode(existing.mode, existing.maintenance_reason());
+        }
+        registration::inherit_maintenance(record, existing, maintenance);
+    }
+}
+
 /// A request to register an instance.
 #[derive(Clone, Copy, Debug)]
 pub struct Register<'a> {
@@ -77,12 +96,7 @@ impl Register<'_> {
         if self.may_withhold {
             record.withhold_until_passing();
         }
-        if let Some(existing) = existing
-            && self.inheritance != Inheritance::Maintenance
-        {
-            record.set_mode(existing.mode, existing.maintenance_reason());
-        }
-        registration::inherit_maintenance(&mut record, existing, maintenance);
+        self.inheritance.pass_on_mode(&mut record, existing, maintenance);
         record
     }
 }

@@ -9,10 +9,10 @@ use futures_util::StreamExt;
 use futures_util::future::{self, BoxFuture};
 use futures_util::stream::{self, FuturesUnordered, Stream};
 use quorate::failover::Backoff;
-use quorate::{
-    Child, Client, Consistency, Error, ErrorKind, EventKind, Permissions, Result, Stat, Watch, WatchEvent,
-};
-use quorate_core::registry::names::to_label;
+use quorate::{Child, Client, Consistency, Error, ErrorKind, EventKind, Result, Stat, Watch, WatchEvent};
+use quorate_core::registry::instance::TEXT_BYTES_MAX;
+use quorate_core::registry::names::{check_text, to_label};
+use quorate_core::registry::source::ORIGINAL_ID_KEY;
 use quorate_core::registry::{Alias, ServiceName, registration};
 use quorate_core::tree::path::join;
 use tokio::time::{Instant, sleep_until};
@@ -93,14 +93,12 @@ struct Follower {
     unscanned: BTreeSet<ServiceName>,
     scan_at: Instant,
     is_listed: bool,
-    warning: Option<String>,
 }
 
 impl Follower {
     async fn start(client: Client, settings: ZooKeeper) -> Result<Follower> {
         let mut follower = Follower {
             watch: client.watch(&settings.path).recursive().await?,
-            warning: warning(&client, &settings).await?,
             client,
             settings,
             hosts: Hosts::default(),
@@ -116,9 +114,6 @@ impl Follower {
     }
 
     async fn next(&mut self) -> Result<Event> {
-        if let Some(warning) = self.warning.take() {
-            return Ok(Event::Warning(warning));
-        }
         if self.unscanned.is_empty() && !std::mem::replace(&mut self.is_listed, true) {
             return Ok(Event::Listed);
         }
@@ -216,9 +211,7 @@ impl Follower {
         let mut desired = Desired::default();
         for (directory, node) in nodes {
             let outcome = match node.stat {
-                Some(stat) => {
-                    self.add_instance(&mut desired, name, &directory, &stat, &node.data.unwrap_or_default())
-                }
+                Some(stat) => self.add_instance(&mut desired, name, &directory, &node, &stat),
                 None => Err("left out: permission denied".into()),
             };
             if let Err(problem) = outcome {
@@ -235,9 +228,10 @@ impl Follower {
         desired: &mut Desired,
         name: &ServiceName,
         directory: &str,
+        node: &Child,
         stat: &Stat,
-        data: &[u8],
     ) -> Result<(), String> {
+        let data = node.data.as_deref().unwrap_or_default();
         let Registration { mut instance, dropped_entries } = Registration::parse(&self.settings.source, data)
             .map_err(|problem| format!("left out: {problem}"))?;
         let host = instance.address.clone();
@@ -250,6 +244,11 @@ impl Follower {
             return address.transpose().map(drop).map_err(|error| format!("cannot resolve {host}: {error}"));
         };
         instance.address = ip.to_string();
+        // Each process creates its own node.
+        instance.generation = stat.czxid.0;
+        if check_text(ORIGINAL_ID_KEY, &node.name, TEXT_BYTES_MAX).is_ok() {
+            instance.metadata.insert(ORIGINAL_ID_KEY.into(), node.name.clone());
+        }
         if directory != name.service() {
             let mut alias = Alias::new(directory, &instance.id, host);
             alias.node_address.clone_from(&instance.address);
@@ -277,19 +276,4 @@ async fn list(client: &Client, path: &str) -> Result<Option<Vec<Child>>> {
         Err(error) => Err(error),
         Ok(_) => children.map(Some),
     }
-}
-
-/// Returns what is likely a mistake about the path.
-async fn warning(client: &Client, ZooKeeper { path, namespace, .. }: &ZooKeeper) -> Result<Option<String>> {
-    let acl = match client.acl(path).await {
-        Err(error) if error.kind() == ErrorKind::NoNode => {
-            return Ok(Some(format!("{path} does not exist yet, so there are no instances")));
-        }
-        read => read?.0,
-    };
-    let is_open =
-        acl.iter().any(|entry| entry.scheme == "world" && entry.permissions.intersects(Permissions::CREATE));
-    Ok(is_open.then(|| {
-        format!("{path} has an open ACL: unless a role's rule protects it, any client can attract the traffic of the namespace {namespace}")
-    }))
 }

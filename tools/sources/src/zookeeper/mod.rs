@@ -2,7 +2,9 @@
 //! port. All three create a node `PATH/SERVICE/INSTANCE`.
 //!
 //! The `follower` watches those nodes, `registration` parses one, and `hosts` resolves the host names in them.
+//! `exposure` warns of nodes that any client may change.
 
+mod exposure;
 mod follower;
 mod hosts;
 mod registration;
@@ -11,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use quorate::Client;
 use quorate_core::registry::{Instance, ServiceName};
 
@@ -41,7 +43,8 @@ impl Source for ZooKeeper {
     type View = BTreeMap<ServiceName, Listing>;
 
     fn watch(&self, client: &Client, _scope: &Scope) -> BoxStream<'static, Event<Self::Change>> {
-        follower::events(client.clone(), self.clone()).boxed()
+        let warnings = exposure::warnings(client.clone(), self.clone()).map(Event::Warning);
+        stream::select(follower::events(client.clone(), self.clone()), warnings).boxed()
     }
 
     fn apply(&self, view: &mut Self::View, (name, listing): Self::Change) -> (BTreeSet<ServiceName>, Extent) {

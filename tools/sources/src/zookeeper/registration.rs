@@ -1,7 +1,7 @@
 //! Parses the JSON of Curator's service discovery, which Spring Cloud Zookeeper and Dubbo write too.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU16;
 
 use quorate_core::registry::extensions::USER_ENTRIES_MAX;
@@ -90,9 +90,9 @@ impl Registration {
             (false, true) => "tls".into(),
             (false, false) => String::new(),
         };
-        add_dubbo_ports(&mut instance, &metadata);
         // The node's name is often a new UUID after each start.
         instance.id = scoped_label(source, &instance.endpoint(""));
+        add_dubbo_ports(&mut instance, &metadata);
 
         let entry = |key: &str| metadata.get(key).map(String::as_str).filter(|value| !value.is_empty());
         instance.locality.zone = entry("zone").map(to_label).unwrap_or_default();
@@ -123,7 +123,10 @@ fn optional_port(field: &str, port: Option<i64>) -> Result<Option<u16>, String> 
 
 /// Returns an IP address, or a name that can be looked up.
 fn host(address: &str) -> Result<String, String> {
-    if let Ok(ip) = address.trim_matches(['[', ']']).parse::<IpAddr>() {
+    let literal = address.trim_matches(['[', ']']);
+    // Java appends the interface to any IPv6 address. Only a link-local one needs it, and that is rejected later.
+    let scoped = literal.split_once('%').and_then(|(ip, _)| ip.parse::<Ipv6Addr>().ok()).map(IpAddr::from);
+    if let Some(ip) = scoped.or_else(|| literal.parse().ok()) {
         return Ok(ip.to_canonical().to_string());
     }
     // Unlike the registry, resolvers accept the underscores in the names of containers.
@@ -136,7 +139,7 @@ fn host(address: &str) -> Result<String, String> {
     Ok(address.to_ascii_lowercase())
 }
 
-/// Names each of Dubbo's ports for its protocol.
+/// Names each of Dubbo's ports for its protocol, and prefers `tri` to `dubbo` as the main one.
 fn add_dubbo_ports(instance: &mut Instance, metadata: &BTreeMap<String, String>) {
     let endpoints =
         metadata.get("dubbo.endpoints").and_then(|json| serde_json::from_str::<Vec<_>>(json).ok());
@@ -147,6 +150,11 @@ fn add_dubbo_ports(instance: &mut Instance, metadata: &BTreeMap<String, String>)
             instance.protocol = if name == "tri" { "grpc".into() } else { name.clone() };
         }
         instance.ports.entry(name).or_insert(port.get());
+    }
+    // A provider with both registers the port of `dubbo`, which neither Envoy nor the libraries can call.
+    if let Some(tri) = instance.port("tri").filter(|_| instance.protocol == "dubbo") {
+        instance.ports.insert("main".into(), tri);
+        instance.protocol = "grpc".into();
     }
 }
 
@@ -212,6 +220,27 @@ mod tests {
             (&*dubbo.protocol, dubbo.port("tri"), dubbo.port("dubbo")),
             ("grpc", Some(80), Some(20880))
         );
+    }
+
+    #[test]
+    fn tri_is_the_main_port_of_a_provider_that_registers_that_of_dubbo() {
+        let dubbo = r#"{"port":80,"protocol":"dubbo"}"#;
+        let provider =
+            |endpoints: String| parse(&with_metadata("", json!({"dubbo.endpoints": endpoints}))).instance;
+        let old = provider(format!("[{dubbo}]"));
+        assert_eq!((&*old.protocol, old.port("")), ("dubbo", Some(80)));
+        let both = provider(format!(r#"[{dubbo},{{"port":81,"protocol":"tri"}}]"#));
+        assert_eq!((&*both.protocol, both.port(""), both.port("dubbo")), ("grpc", Some(81), Some(80)));
+        assert_eq!(both.id, old.id);
+    }
+
+    #[test]
+    fn only_a_link_local_address_needs_its_interface() {
+        let instance = |address: &str| parse(&json!({"address": address, "port": 80})).instance;
+        for address in ["fd00:9:0:0:0:0:0:1%eth0", "[fd00:9::1%2]"] {
+            assert_eq!(instance(address), instance("fd00:9::1"));
+        }
+        assert!(instance("fe80::1%eth0").normalize_address().is_err());
     }
 
     #[test]
