@@ -8,8 +8,9 @@
 
 use std::fmt;
 
-use quorate_core::registry::ServiceName;
+use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::to_label;
+use quorate_core::registry::{Service, ServiceName};
 use quorate_core::ring::RingSize;
 use quorate_core::text::HostPort;
 
@@ -217,12 +218,39 @@ pub fn target(name: &str) -> Option<ServiceName> {
         (None, &([service, namespace] | [service, namespace, "svc", ..])) => (namespace, service),
         _ => return None,
     };
-    // Accept the spellings that are valid in an authority, such as `Order_Service`.
-    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    if service.is_empty() || !service.bytes().all(is_valid) {
-        return None;
+    ServiceName::new(namespace, &to_label(service)).ok().filter(|_| is_host(service))
+}
+
+/// Returns the hosts under which Envoy's clients call a service: with its label, and with the name that its
+/// application uses, such as `order_service`.
+///
+/// Envoy rejects all routes if two services share a host. They cannot, because each name has only one label.
+pub fn domains(service: &Service) -> Vec<String> {
+    let name = service.name();
+    let label = name.service();
+    let is_original = |given: &&str| {
+        // With the part `svc`, a name could match the long hosts of another namespace's service.
+        let is_ambiguous = given.split('.').any(|part| part.eq_ignore_ascii_case("svc"));
+        !given.eq_ignore_ascii_case(label) && is_host(given) && !is_ambiguous && to_label(given) == label
+    };
+    let mut given = service.parsed_entries().filter_map(|entry| Some(entry.alias()?.service.as_str()));
+    let original = given.find(is_original).map(str::to_ascii_lowercase);
+    let mut domains = Vec::new();
+    for spelling in std::iter::once(label).chain(original.as_deref()) {
+        let host = format!("{spelling}.{}", name.namespace());
+        domains.extend([host.clone(), format!("{host}.svc.*")]);
+        // With a dot, the short form would be the host of a service in another namespace.
+        if name.namespace() == NAMESPACE && !spelling.contains('.') {
+            domains.push(spelling.into());
+        }
     }
-    ServiceName::new(namespace, &to_label(service)).ok()
+    domains
+}
+
+/// Returns whether a service's name is valid in an authority, as `Order_Service` is.
+fn is_host(name: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    name.split('.').all(|part| !part.is_empty() && part.bytes().all(is_valid))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use quorate_proto::xds::route_action::ClusterSpecifier;
 use quorate_proto::xds::route_match::PathSpecifier;
 
 use super::libraries::Limitation;
-use super::names::{ALL_ROUTES, ClusterName, Part, twin};
+use super::names::{self, ALL_ROUTES, ClusterName, Part, twin};
 use super::resources::{Refusal, ServiceView, ads_source, any, duration};
 use super::{targets, virtual_hosts};
 
@@ -166,10 +166,7 @@ pub fn routing(view: &ServiceView) -> Routing {
         let virtual_hosts = vec![host(name.to_string(), domains)];
         xds::RouteConfiguration { virtual_hosts, ..Default::default() }.encode_to_vec()
     };
-    let mut domains = vec![name.host(), format!("{}.svc.*", name.host())];
-    if name.to_string() == name.service() {
-        domains.push(name.service().into());
-    }
+    let domains = names::domains(&view.service);
     let separate = host(virtual_hosts::name(name), domains.clone()).encode_to_vec();
     let routing = Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), separate, clusters };
     if !view.has_twin_clusters() {
