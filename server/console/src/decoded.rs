@@ -1,13 +1,12 @@
-//! Decodes compressed and binary values for the Tree page and its search, as `quorate get` does.
+//! Decodes compressed and binary values for the Tree page, as `quorate get` does.
 
 use axum::Json;
-use quorate_decode::{Decoded, Error};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal};
 
 /// The limit on decompressed bytes. It is lower than the CLI's, because decoding occupies a worker of the member.
-const BYTES_MAX: usize = 4 << 20;
+pub(crate) const BYTES_MAX: usize = 4 << 20;
 /// The limit on the text in one response.
 const TEXT_BYTES_MAX: usize = 100_000;
 
@@ -27,15 +26,10 @@ pub struct DecodedJson {
     is_truncated: bool,
 }
 
-/// Decodes a value within the console's limit.
-pub(crate) fn decode(data: &[u8]) -> Result<Decoded<'_>, Error> {
-    quorate_decode::value(data, BYTES_MAX)
-}
-
 /// Returns a node's decoded value.
 pub async fn decoded(principal: Principal, query: DecodedQuery) -> JsonResult<DecodedJson> {
     let data = principal.get(&query.path).await?.0.unwrap_or_default();
-    Ok(Json(match decode(&data) {
+    Ok(Json(match quorate_decode::value(&data, BYTES_MAX) {
         Err(error) => DecodedJson { note: format!("Not decoded: {error}."), ..DecodedJson::default() },
         Ok(decoded) if decoded.formats.is_empty() => DecodedJson::default(),
         Ok(decoded) => {

@@ -6,12 +6,13 @@ use std::time::Duration;
 use axum::Json;
 use quorate_core::error::Error;
 use quorate_core::operations::request::ReadRequest;
+use quorate_decode::{Gap, Searched};
 use quorate_frontends::listing::{Cursor, Visit};
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::decoded::decode;
+use crate::decoded::BYTES_MAX;
 use crate::request::{JsonResult, Principal};
 
 /// The maximum time that one request spends scanning. The scan ends earlier if it finds [`FOUND_MAX`]
@@ -34,7 +35,7 @@ pub struct SearchQuery {
 }
 
 /// The matches in one part of the subtree.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct FoundJson {
     found: Vec<HitJson>,
     /// The number of nodes scanned.
@@ -42,6 +43,12 @@ pub struct FoundJson {
     /// The number of values that are damaged, or beyond the limits of decoding.
     #[serde(skip_serializing_if = "is_zero")]
     undecoded: u64,
+    /// The number of binary values, of which only the raw bytes were searched.
+    #[serde(skip_serializing_if = "is_zero")]
+    binary: u64,
+    /// The number of nodes that the principal may not read.
+    #[serde(skip_serializing_if = "is_zero")]
+    denied: u64,
     /// The cursor for the next request, or `None` when the search is complete.
     after: Option<String>,
 }
@@ -69,21 +76,21 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let began = Instant::now();
     let mut cursor = Cursor::new(&query.path, query.after.as_deref(), usize::MAX);
-    let mut response = FoundJson { found: Vec::new(), seen: 0, undecoded: 0, after: None };
-    while let Some(Visit { path, node, .. }) = cursor.next(&mut principal.lister(true)).await? {
+    let mut response = FoundJson::default();
+    while let Some(Visit { path, node, is_denied, .. }) = cursor.next(&mut principal.lister(true)).await? {
         response.seen += 1;
-        let data = node.data.unwrap_or_default();
-        let find = |value: &str| excerpt(&value.to_lowercase(), &text);
-        let value = str::from_utf8(&data).ok().and_then(find).or_else(|| {
-            let decoded = decode(&data).inspect_err(|_| response.undecoded += 1).ok()?;
-            match decoded.latin1() {
-                Some(text) => find(&String::from_utf8_lossy(&decoded.payload)).or_else(|| find(&text)),
-                None => find(&decoded.text().filter(|_| !decoded.formats.is_empty())?),
-            }
-        });
+        response.denied += u64::from(is_denied);
+        let searched = Searched::new(node.data.as_deref(), BYTES_MAX);
+        let value = searched.find(|value| excerpt(&value.to_lowercase(), &text));
         let is_in = |name: &str| name.to_lowercase().contains(&text);
         if value.is_some() || is_in(&node.name) || is_in(&quorate_decode::name(&node.name)) {
             response.found.push(HitJson { path: path.clone(), value });
+        } else {
+            match searched.gap() {
+                Some(Gap::Undecoded(_)) => response.undecoded += 1,
+                Some(Gap::Binary) => response.binary += 1,
+                None => {}
+            }
         }
         if response.found.len() == FOUND_MAX || began.elapsed() > SCAN_TIME_MAX {
             response.after = Some(path);

@@ -105,6 +105,32 @@ def test_the_console_searches_latin_1_text(stack):
         assert [hit["path"] for hit in json.load(response)["found"]] == ["/latin"]
 
 
+def test_the_console_finds_what_find_does_and_counts_the_rest(stack):
+    cluster = stack.enter_context(Cluster(1, frontends=["zookeeper", "console"]))
+    client = connect(stack, cluster.addresses("zookeeper")[0])
+    values = {"packed": packed({"port": 1}), "raw": b'\xff\0\0\0\0\0"port":1'}
+    values |= {"unknown": b"\0\1", "damaged": packed({})[:-9]}
+    for name, value in values.items():
+        client.create(f"/both/{name}", value, makepath=True)
+    cluster.cli.run("--auth=digest:ann:secret", "create", "/both/private", "--acl=auth::cdrwa")
+    with urlopen(f"http://{cluster.addresses('console')[0]}/api/search?path=/both&text=%22port%22:1") as response:
+        result = json.load(response)
+    found = cluster.cli.run("find", "/both", '--value="port":1').split()
+    assert [hit["path"] for hit in result["found"]] == found == ["/both/packed", "/both/raw"]
+    assert [result.get(gap) for gap in ("undecoded", "binary", "denied")] == [1, 1, 1]
+
+
+def test_a_condition_compares_json_values_and_rejects_an_unknown_syntax(cluster, put):
+    put("/where/healthy", b'{"isr": [1, 2], "port": 8081.0, "*": 1}')
+    put("/where/short", b'{"isr": [2], "port": 80}')
+    selected = {"isr!=[1, 2]": "short", "isr[0]=2": "short", "port=8081": "healthy", "*=1": "healthy"}
+    for condition, name in selected.items():
+        assert cluster.cli.run("find", "/where", "--where", condition) == f"/where/{name}\n"
+    for option in "--where=*.0=2", "--where=isr[]=2", "--where=isr[-1]=2", "--where=$.port", "--field=/isr/0":
+        assert cluster.cli.attempt("find", "/where", option).returncode == 2, option
+    assert cluster.cli.run("find", "/where", "--where=absent[3].key") == ""
+
+
 def test_a_search_for_a_field_reports_invalid_json(cluster, put):
     cli = cluster.cli
     put("/invalid/ini", b"[server]\nport=1\n")

@@ -1,11 +1,12 @@
 //! JSON that is kept as text. A parsed tree would round long numbers, reorder keys, and take 16 times the memory.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_core::text::escape_json;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::{BYTES_MAX, DEPTH_MAX, Error, Format};
@@ -73,10 +74,16 @@ impl Json {
         Cow::Owned(text)
     }
 
-    /// Returns the field at a path of keys and array indexes, such as `hosts.0.port`. A key may itself have dots, and
-    /// the path may start with one, as in jq.
+    /// Returns the field at a path of keys and array indexes, such as `hosts.0.port` or `hosts[0].port`. A key may
+    /// itself have dots and brackets, and the path may start with a dot, as in jq.
     pub fn field(&self, path: &str) -> Option<Json> {
         select(&self.0, path.strip_prefix('.').unwrap_or(path)).map(|field| Json(field.into()))
+    }
+
+    /// Returns whether `text` is JSON with the same value. Spaces, escapes, the order of keys and the spelling of
+    /// numbers do not count.
+    pub fn equals(&self, text: &str) -> bool {
+        serde_json::from_str::<&RawValue>(text).is_ok_and(|other| is_equal(&self.0, other.get()))
     }
 }
 
@@ -135,6 +142,58 @@ fn without_needless_escapes(token: &str) -> Cow<'_, str> {
     rewritten.map_or(token.into(), Cow::Owned)
 }
 
+/// Compares two valid values. The recursion ends with the shallower one.
+fn is_equal(left: &str, right: &str) -> bool {
+    fn both<'a, T: Deserialize<'a>>(left: &'a str, right: &'a str) -> Option<(T, T)> {
+        Some((serde_json::from_str(left).ok()?, serde_json::from_str(right).ok()?))
+    }
+    if let Some((left, right)) = both::<BTreeMap<String, &RawValue>>(left, right) {
+        let mut values = left.values().zip(right.values());
+        return left.keys().eq(right.keys()) && values.all(|(left, right)| is_equal(left.get(), right.get()));
+    }
+    if let Some((left, right)) = both::<Vec<&RawValue>>(left, right) {
+        let mut elements = left.iter().zip(&right);
+        return left.len() == right.len() && elements.all(|(left, right)| is_equal(left.get(), right.get()));
+    }
+    if let Some((left, right)) = both::<String>(left, right) {
+        return left == right;
+    }
+    left == right || Decimal::parse(left).is_some_and(|number| Some(number) == Decimal::parse(right))
+}
+
+/// A number in a form that is unique for its value. A float would make long ids equal.
+#[derive(Default, PartialEq)]
+struct Decimal {
+    is_negative: bool,
+    /// The digits without zeros at either end.
+    digits: String,
+    /// The power of ten by which they are multiplied.
+    exponent: i128,
+}
+
+impl Decimal {
+    fn parse(text: &str) -> Option<Decimal> {
+        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
+            return None;
+        }
+        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let all = format!("{whole}{fraction}");
+        let significant = all.trim_end_matches('0');
+        if significant.is_empty() {
+            return Some(Decimal::default());
+        }
+        let exponent =
+            i128::from(exponent.parse::<i64>().ok()?) + whole.len() as i128 - significant.len() as i128;
+        Some(Decimal {
+            is_negative: unsigned != text,
+            digits: significant.trim_start_matches('0').into(),
+            exponent,
+        })
+    }
+}
+
 fn select<'a>(json: &'a str, path: &str) -> Option<&'a str> {
     if path.is_empty() {
         return Some(json);
@@ -151,6 +210,7 @@ impl Selector<'_> {
     fn within<'de>(&self, key: &str, value: &'de RawValue) -> Option<&'de str> {
         match self.path.strip_prefix(key)? {
             "" => Some(value.get()),
+            rest if rest.starts_with('[') && value.get().starts_with('[') => select(value.get(), rest),
             rest => select(value.get(), rest.strip_prefix('.')?),
         }
     }
@@ -175,7 +235,8 @@ impl<'de> Visitor<'de> for Selector<'_> {
         let mut found = None;
         let mut index = 0_usize;
         while let Some(value) = elements.next_element()? {
-            found = found.or_else(|| self.within(&index.to_string(), value));
+            let key = || if self.path.starts_with('[') { format!("[{index}]") } else { index.to_string() };
+            found = found.or_else(|| self.within(&key(), value));
             index += 1;
         }
         Ok(found)

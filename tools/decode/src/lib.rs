@@ -11,6 +11,7 @@
 
 mod json;
 mod protobuf;
+mod search;
 mod wrappers;
 
 use std::borrow::Cow;
@@ -22,6 +23,7 @@ use quorate_core::text::{self, escape_bytes};
 use thiserror::Error;
 
 pub use self::json::Json;
+pub use self::search::{Gap, Searched};
 
 /// The limit on decompressed bytes for a caller that has the machine to itself.
 pub const BYTES_MAX: usize = 16 << 20;

@@ -41,6 +41,34 @@ fn nested_messages(depth: usize) -> Vec<u8> {
 }
 
 #[test]
+fn json_is_compared_by_its_value() {
+    let equals = |stored: &str, given| {
+        decode(format!("[{stored}]").as_bytes()).field("[0]").expect("the element exists").equals(given)
+    };
+    for (stored, given) in [
+        ("8081.0", "8081"),
+        ("-0.050", "-5E-2"),
+        ("0", "-0.0"),
+        ("1200", "1.2e+3"),
+        (r#"{"a":[1,"é"],"b":null}"#, r#"{ "b": null, "a": [1.0, "\u00e9"] }"#),
+    ] {
+        assert!(equals(stored, given), "{stored} {given}");
+    }
+    for (stored, given) in [
+        ("9007199254740993", "9007199254740992"),
+        ("10", "1"),
+        ("1", "-1"),
+        ("1", r#""1""#),
+        ("[1,2]", "[2,1]"),
+        ("[1]", "[1,2]"),
+        (r#"{"a":1}"#, r#"{"b":1}"#),
+        ("true", "false"),
+    ] {
+        assert!(!equals(stored, given), "{stored} {given}");
+    }
+}
+
+#[test]
 fn json_keeps_its_order_and_its_numbers() {
     let stored =
         zstd(&gzip(br#" {"z": 1.10, "a": [123456789012345678901234567890, {}, []], "s": "a\/\u00fc\\"} "#));

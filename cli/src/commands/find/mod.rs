@@ -1,6 +1,7 @@
 //! `quorate find`: lists the descendants of a node that match all given conditions.
 
 mod content;
+mod field;
 
 use std::time::Duration;
 
@@ -10,11 +11,12 @@ use quorate_core::id::SessionId;
 use quorate_core::operations::bulk::NodeKind;
 use quorate_core::tree::path::last_name;
 use quorate_core::tree::znode::Stat;
-use quorate_decode::Json;
+use quorate_decode::{BYTES_MAX, Gap, Json, Searched};
 use quorate_migrate::mirror::Connection;
 use serde::Serialize;
 
-use self::content::{ContentArguments, Gap, Value};
+use self::content::ContentArguments;
+use self::field::Field;
 use crate::context::Context;
 use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
 use crate::failure::{Failure, Outcome};
@@ -65,7 +67,7 @@ pub struct FindArguments {
     data: bool,
     /// Print this field of JSON or protobuf after a tab, and omit the nodes that lack it.
     #[arg(long, value_name = "FIELD", conflicts_with = "data")]
-    field: Option<String>,
+    field: Option<Field>,
     #[command(flatten)]
     ranking: RankingArguments,
     #[command(flatten)]
@@ -195,9 +197,9 @@ impl<'a> Search<'a> {
         if !self.arguments.matches_metadata(&node, self.now_ms) {
             return Ok(());
         }
-        let value = Value::new(node.data);
+        let value = Searched::new(node.data, BYTES_MAX);
         let is_match = self.arguments.content.matches(last_name(node.path), &value);
-        let field = self.arguments.field.as_ref().filter(|_| is_match).and_then(|name| value.field(name));
+        let field = self.arguments.field.as_ref().filter(|_| is_match).and_then(|field| field.of(&value));
         if !is_match || self.arguments.field.is_some() && field.is_none() {
             self.record_gap(node.path, &value);
             return Ok(());
@@ -206,7 +208,7 @@ impl<'a> Search<'a> {
         self.ranking.offer(Some(&node.stat), text).map_or(Ok(()), |text| self.listing.push(&text))
     }
 
-    fn record_gap(&mut self, path: &str, value: &Value<'_>) {
+    fn record_gap(&mut self, path: &str, value: &Searched<'_>) {
         match value.gap() {
             Some(Gap::Undecoded(error)) => {
                 self.undecoded += 1;
@@ -263,7 +265,7 @@ impl<'a> Search<'a> {
         }
         self.decoding.note_names(output);
         self.ranking.note_omitted(output);
-        Ok(())
+        self.arguments.content.fields().chain(&self.arguments.field).try_for_each(Field::check_understood)
     }
 }
 

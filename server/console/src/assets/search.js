@@ -2,6 +2,12 @@
 
 import { button, count, get, make, nodeLink, table, tableBody } from "./common.js";
 
+const GAPS = {
+  undecoded: "Values that could not be decoded",
+  binary: "Binary values that were searched only as raw bytes",
+  denied: "Nodes that you may not read",
+};
+
 export function search(path, signal) {
   const field = make("input", { id: "search-text", autocomplete: "off", spellcheck: "false", type: "search" });
   const found = make("div", { "aria-live": "polite" });
@@ -21,19 +27,21 @@ async function scan(path, text, part, signal) {
   const rows = table(columns, []);
   const progress = make("p");
   let [seen, hits, after, isOn] = [0, 0, null, true];
-  let undecoded = 0;
+  const gaps = { undecoded: 0, binary: 0, denied: 0 };
   const stop = button("Stop", () => { isOn = false; });
   part.replaceChildren(make("section", null, progress, rows), stop);
   try {
     do {
       const next = await get("search", { path, text, after }, signal);
       seen += next.seen;
-      undecoded += next.undecoded ?? 0;
       hits += next.found.length;
       after = next.after;
       if (next.found.length > 0) rows.append(tableBody(columns, next.found));
       progress.textContent = `${count(hits)} found in ${count(seen)} nodes${after === null ? "." : " so far …"}`;
-      if (undecoded > 0) progress.append(` Values that could not be decoded: ${count(undecoded)}.`);
+      for (const [kind, label] of Object.entries(GAPS)) {
+        gaps[kind] += next[kind] ?? 0;
+        if (gaps[kind] > 0) progress.append(` ${label}: ${count(gaps[kind])}.`);
+      }
     } while (after !== null && isOn && hits < 500);
   } catch (error) {
     if (!signal.aborted) progress.textContent = error.message;
