@@ -29,8 +29,10 @@ put 755 "$PROGRAMS/quorated" usr/bin/quorated
 put 755 "$PROGRAMS/quorate" usr/bin/quorate
 strip --strip-unneeded "$package/usr/bin/quorated" "$package/usr/bin/quorate"
 # Use the packaged program, even if an earlier manual installation has left one in /usr/local/bin.
-sed -e '/^# systemd looks for/d' -e 's#^ExecStart=#&/usr/bin/#' "$root/deploy/systemd/quorated.service" >"$work/quorated.service"
-put 644 "$work/quorated.service" lib/systemd/system/quorated.service
+for unit in "$root/deploy/systemd/"*.service; do
+  sed -e '/^# systemd looks for/d' -e 's#^ExecStart=#&/usr/bin/#' "$unit" >"$work/unit"
+  put 644 "$work/unit" "lib/systemd/system/${unit##*/}"
+done
 put 644 "$here/quorate.sysusers" usr/lib/sysusers.d/quorate.conf
 put 644 "$here/copyright" usr/share/doc/quorate/copyright
 for notices in "$work/licenses/"*; do put 644 "$notices" "usr/share/doc/quorate/licenses/${notices##*/}"; done

@@ -38,7 +38,7 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   chroot "$work/root" bash -euo pipefail -c "$2"
 ' bash "$work" '
   dpkg --install /packages/quorate.deb >/dev/null
-  systemd-analyze verify /lib/systemd/system/quorated.service
+  systemd-analyze verify /lib/systemd/system/{quorated,quorate-zookeeper-sync}.service
   test ! -e /var/lib/quorate/LOCK  # installing must not start the service
   if quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
   grep --quiet member_id /tmp/error
