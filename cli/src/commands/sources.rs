@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use quorate::{Child, Client, ErrorKind};
+use quorate::{Child, Client, Consistency, ErrorKind};
 use quorate_core::operations::command::queue_number;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::text::escape;
+use quorate_sources::children;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -95,7 +96,7 @@ pub(super) async fn sync(
 
 async fn list(client: &Client) -> quorate::Result<Vec<SourceJson>> {
     let mut sources = Vec::new();
-    for Child { name, stat, data } in children(client, source::ROOT).await? {
+    for Child { name, stat, data } in children(client, source::ROOT, Consistency::Linearizable).await? {
         let record = SourceRecord::decode(&data.unwrap_or_default()).unwrap_or_default();
         let replicas = if stat.is_some() { replicas(client, &name).await? } else { Vec::new() };
         let state = match record {
@@ -155,17 +156,10 @@ async fn remove(name: &str, parent: &str, context: &mut Context) -> Outcome {
 }
 
 async fn replicas(client: &Client, name: &str) -> quorate::Result<Vec<String>> {
-    let mut contenders = children(client, &source::lock_path(name)).await?;
+    let mut contenders = children(client, &source::lock_path(name), Consistency::Linearizable).await?;
     contenders.sort_by_key(|contender| queue_number(&contender.name));
     let host = |contender: Child| String::from_utf8_lossy(&contender.data.unwrap_or_default()).into_owned();
     Ok(contenders.into_iter().map(host).collect())
-}
-
-async fn children(client: &Client, path: &str) -> quorate::Result<Vec<Child>> {
-    match client.list(path).with_stat().with_data().await {
-        Err(error) if error.kind() == ErrorKind::NoNode => Ok(Vec::new()),
-        listed => Ok(listed?.children),
-    }
 }
 
 fn render(style: &Style, sources: &[SourceJson]) -> String {

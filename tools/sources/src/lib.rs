@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use self::queue::Extent;
+pub use self::registry::children;
 pub use self::replica::run;
 pub use self::source::{Desired, Event, Scope, Source, is_same_process, merge};
 

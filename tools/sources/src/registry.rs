@@ -152,7 +152,9 @@ impl<'a> Registry<'a> {
 
     /// Returns the stored instances of any origin within `extent`, in the order of their ids.
     async fn instances(self, name: &ServiceName, extent: &Extent) -> Result<Vec<Child>> {
-        let Extent::Only(ids) = extent else { return children(self.client, &name.instances_path()).await };
+        let Extent::Only(ids) = extent else {
+            return children(self.client, &name.instances_path(), Consistency::Session).await;
+        };
         let read = |id: String| async move {
             match self.client.get(&name.instance_path(&id)).consistency(Consistency::Session).await {
                 Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
@@ -164,7 +166,7 @@ impl<'a> Registry<'a> {
 
     /// Returns the maintenance nodes that the syncer may read.
     async fn markers(self, name: &ServiceName) -> Result<Markers> {
-        let nodes = match children(self.client, &name.path()).await {
+        let nodes = match children(self.client, &name.path(), Consistency::Session).await {
             Err(error) if error.kind() == ErrorKind::NoAuth => Vec::new(),
             nodes => nodes?,
         };
@@ -324,7 +326,7 @@ impl<'a> Registry<'a> {
     }
 
     async fn readable_names(self, path: &str) -> Result<Vec<String>> {
-        match children(self.client, path).await {
+        match children(self.client, path, Consistency::Session).await {
             Err(error) if error.kind() == ErrorKind::NoAuth => Ok(Vec::new()),
             children => Ok(children?
                 .into_iter()
@@ -336,12 +338,12 @@ impl<'a> Registry<'a> {
 }
 
 /// Returns a node's children in the order of their names. A missing node has none.
-pub(crate) async fn children(client: &Client, path: &str) -> Result<Vec<Child>> {
+pub async fn children(client: &Client, path: &str, consistency: Consistency) -> Result<Vec<Child>> {
     let mut children: Vec<Child> = Vec::new();
     loop {
         let after = children.last().map(|last| last.name.clone()).unwrap_or_default();
         let list = client.list(path).after(after).limit(PAGE_SIZE).with_stat().with_data();
-        let page = match list.consistency(Consistency::Session).await {
+        let page = match list.consistency(consistency).await {
             Err(error) if error.kind() == ErrorKind::NoNode => return Ok(Vec::new()),
             page => page?,
         };

@@ -68,12 +68,16 @@ impl Exposure {
             return Ok(Some(root.into()));
         }
         let mut closed = BTreeSet::new();
-        for service in children(&self.client, root).await?.into_iter().filter(|child| child.stat.is_some()) {
+        for service in children(&self.client, root, Consistency::Session)
+            .await?
+            .into_iter()
+            .filter(|child| child.stat.is_some())
+        {
             let directory = join(root, &service.name);
             if self.is_open(&directory, Permissions::CREATE).await? {
                 return Ok(Some(directory));
             }
-            for node in children(&self.client, &directory).await? {
+            for node in children(&self.client, &directory, Consistency::Session).await? {
                 let Some(stat) = node.stat else { continue };
                 let path = join(&directory, &node.name);
                 let version = (path.clone(), stat.czxid, stat.aversion);

@@ -270,7 +270,7 @@ impl Follower {
 async fn list(client: &Client, path: &str) -> Result<Option<Vec<Child>>> {
     // A client that may read only some descendants can list the node too, but the other children are then missing.
     let node = client.get(path).consistency(Consistency::Session).into_future();
-    let (node, children) = future::join(node, children(client, path)).await;
+    let (node, children) = future::join(node, children(client, path, Consistency::Session)).await;
     match node {
         Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
         Err(error) => Err(error),
