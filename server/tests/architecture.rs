@@ -28,14 +28,13 @@ const LAYERS: [&str; 17] = [
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
 /// The crates that the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 9] = [
+const CLIENT_LAYERS: [&str; 8] = [
     "tools/decode",
     "tools/subtree",
     "client",
     "tools/backup",
     "tools/migrate",
     "tools/sources",
-    "tools/kubernetes",
     "cli/terminal",
     "cli",
 ];

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_kubernetes::{CommonOptions, Options};
+use quorate_sources::Options as CommonOptions;
+use quorate_sources::kubernetes::Options;
 
 use super::sources::{self, SourceCommand, label};
 use crate::context::Context;
@@ -61,9 +62,9 @@ async fn sync(arguments: SyncArguments, context: &mut Context) -> Outcome {
     };
     let selector = arguments.selector.unwrap_or_default();
     let options = Options { common, selector, is_opt_in: arguments.annotated };
-    let kubernetes = quorate_kubernetes::connect(&options).await.map_err(Failure::usage)?;
+    let kubernetes = quorate_sources::kubernetes::connect(&options).await.map_err(Failure::usage)?;
     sources::sync(&options.common.source, context, async |client, reporter| {
-        quorate_kubernetes::run(client, &kubernetes, &options, reporter).await
+        quorate_sources::kubernetes::run(client, &kubernetes, &options, reporter).await
     })
     .await
 }

@@ -14,9 +14,10 @@ use quorate::{AclEntry, Client};
 use quorate_backup::Silent;
 use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Instance, Mode};
-use quorate_kubernetes::objects::{Endpoint, Event, Kubernetes, ObjectName, Port, Service, Slice};
-use quorate_kubernetes::{CommonOptions, Options};
 use quorate_runtime::tasks::TaskGuard;
+use quorate_sources::Options as CommonOptions;
+use quorate_sources::kubernetes::Options;
+use quorate_sources::kubernetes::objects::{Endpoint, Event, Kubernetes, ObjectName, Port, Service, Slice};
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
@@ -133,7 +134,7 @@ impl Fixture {
         let mut client = session.clone();
         let kubernetes = api.kubernetes();
         let task = async move {
-            panic!("{}", quorate_kubernetes::run(&mut client, &kubernetes, &options, &Silent).await)
+            panic!("{}", quorate_sources::kubernetes::run(&mut client, &kubernetes, &options, &Silent).await)
         };
         (TaskGuard::spawn("syncer", task), session)
     }

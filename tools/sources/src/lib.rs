@@ -4,13 +4,14 @@
 //!   Source ── events ──▶ its view ──▶ Desired ──▶ syncer ◀──▶ registry
 //! ```
 //!
-//! - A [`Source`] watches the other system, and derives what each service should contain. [`zookeeper`] is one, and the
-//!   crate `quorate-kubernetes` has the other.
+//! - A [`Source`] watches the other system, and derives what each service should contain. There are two:
+//!   [`kubernetes`] and [`zookeeper`].
 //! - `registry` makes one service equal to that, and notices changes by other clients.
 //! - `replica` waits for the lock. Its holder, the `syncer`, takes what may differ from its `queue`, and retries
 //!   its `failures`.
 
 mod failures;
+pub mod kubernetes;
 mod queue;
 mod registry;
 mod replica;
@@ -24,7 +25,8 @@ use std::time::Duration;
 pub use self::queue::Extent;
 pub use self::registry::children;
 pub use self::replica::run;
-pub use self::source::{Desired, Event, Scope, Source, is_same_process, merge};
+pub use self::source::{Desired, Event, Scope, Source};
+use self::source::{is_same_process, merge};
 
 /// The settings that all kinds of sources have.
 #[derive(Debug, Clone, Default)]

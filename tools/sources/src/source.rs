@@ -92,14 +92,14 @@ impl Desired {
 }
 
 /// Returns whether two records describe the same process. A source gives each process its own generation.
-pub fn is_same_process(desired: &Instance, stored: &Instance) -> bool {
+pub(crate) fn is_same_process(desired: &Instance, stored: &Instance) -> bool {
     // Syncers up to release 0.9.0 have set no generation.
     stored.address == desired.address && [0, desired.generation].contains(&stored.generation)
 }
 
 /// Returns `desired` with what it inherits from its `stored` record. As with a registered instance, maintenance passes
 /// to a successor, whereas a drain, a weight and a load stay with their process.
-pub fn merge(desired: &Instance, stored: &Instance) -> Instance {
+pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     let mut merged = desired.clone();
     let is_same_process = is_same_process(desired, stored);
     // The source's own drain must take effect on an instance that is serving.

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::{Desired, Extent};
 use quorate_core::registry::ServiceName;
-use quorate_sources::{Desired, Extent};
 use tokio::time::Instant;
 
-use crate::Options;
-use crate::instances::{IndexedSlice, add_endpoints, registry_name};
-use crate::objects::{ObjectName, Service, Slice};
+use super::Options;
+use super::instances::{IndexedSlice, add_endpoints, registry_name};
+use super::objects::{ObjectName, Service, Slice};
 
 /// When ports change, Kubernetes regroups the pods one slice at a time, and some are in none meanwhile.
 const REGROUPING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(super) struct View {
     /// Grouped by their names in the registry, which several may share.
     services: Groups<ServiceName, Service>,
     /// Grouped by their Services.
@@ -196,7 +196,7 @@ impl<G: Clone + Ord, T> Groups<G, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::Endpoint;
+    use crate::kubernetes::objects::Endpoint;
 
     /// Returns the addresses to which kube-proxy sends IPv4 traffic: the ready ones, or else the serving ones.
     fn kube_proxy(slices: &[Option<Slice>]) -> BTreeSet<String> {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::Scope;
 use futures_util::stream::BoxStream;
-pub use quorate_sources::Scope;
 
 /// The prefix of the annotations that control the sync.
 pub const ANNOTATION_PREFIX: &str = "quorate/";

@@ -1,7 +1,7 @@
 //! Keeps the pods of Kubernetes Services in the registry, as one [source](quorate_core::registry::source).
 //!
 //! ```text
-//!   api_server ── events ──▶ view ──▶ instances ──▶ the syncer of quorate_sources
+//!   api_server ── events ──▶ view ──▶ instances ──▶ the syncer
 //! ```
 //!
 //! - `api_server` watches Kubernetes, and reports the [`objects`] that change.
@@ -10,16 +10,14 @@
 //!
 //! Nothing is written to Kubernetes.
 
-#[cfg(feature = "api-server")]
+#[cfg(feature = "kubernetes")]
 mod api_server;
 mod instances;
 pub mod objects;
 mod source;
 mod view;
 
-pub use quorate_sources::Options as CommonOptions;
-
-#[cfg(feature = "api-server")]
+#[cfg(feature = "kubernetes")]
 pub use self::api_server::connect;
 pub use self::source::run;
 
@@ -27,7 +25,7 @@ pub use self::source::run;
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The settings that all kinds of sources have.
-    pub common: CommonOptions,
+    pub common: crate::Options,
     /// A label selector for Services; empty for all.
     pub selector: String,
     /// Whether a Service must opt in with its annotation.
@@ -35,7 +33,7 @@ pub struct Options {
 }
 
 /// Fails, because this build has no client for Kubernetes.
-#[cfg(not(feature = "api-server"))]
+#[cfg(not(feature = "kubernetes"))]
 pub async fn connect(_options: &Options) -> Result<objects::Kubernetes, String> {
     Err("this build cannot connect to Kubernetes; build quorate with the feature `kubernetes`, as `cargo build` does".into())
 }

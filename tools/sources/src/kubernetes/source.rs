@@ -2,25 +2,25 @@
 
 use std::collections::BTreeSet;
 
+use crate::{Desired, Event, Extent, Scope, Source};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use quorate::{Client, Error};
 use quorate_backup::Report;
 use quorate_core::registry::{Instance, ServiceName};
-use quorate_sources::{Desired, Event, Extent, Scope, Source};
 
-use crate::objects::{self, Kubernetes, ObjectName, Service, Slice};
-use crate::view::View;
-use crate::{Options, instances};
+use super::objects::{self, Kubernetes, ObjectName, Service, Slice};
+use super::view::View;
+use super::{Options, instances};
 
-/// Syncs as [`quorate_sources::run`] does.
+/// Syncs as [`crate::run`] does.
 pub async fn run(
     client: &mut Client,
     kubernetes: &Kubernetes,
     options: &Options,
     report: &dyn Report,
 ) -> Error {
-    quorate_sources::run(client, &Pods { kubernetes, options }, &options.common, report).await
+    crate::run(client, &Pods { kubernetes, options }, &options.common, report).await
 }
 
 struct Pods<'a> {

@@ -2,16 +2,16 @@
 //!
 //! An invalid annotation is reported and ignored, so that a typo takes no pod out of service.
 
+use crate::{Desired, Extent, is_same_process};
 use quorate_core::registry::instance::{PORTS_MAX, TEXT_BYTES_MAX, WEIGHT_MAX};
 use quorate_core::registry::names::{check_text, scoped_label, to_label};
 use quorate_core::registry::source::{SOURCE_KEY, WEIGHT_KEY};
 use quorate_core::registry::{
     Departure, Health, Instance, InstanceState, Mode, RingKey, ServiceName, registration,
 };
-use quorate_sources::{Desired, Extent, is_same_process};
 
-use crate::Options;
-use crate::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
+use super::Options;
+use super::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
 
 /// The reason of an instance that the syncer has drained, as opposed to an operator.
 const TERMINATING: &str = "the pod is terminating";
@@ -20,7 +20,7 @@ const MAIN_PORT: &str = "main";
 
 /// A slice, with the instance id of each endpoint that is a pod. The ids of other endpoints depend on the main port.
 #[derive(Debug)]
-pub(crate) struct IndexedSlice {
+pub(super) struct IndexedSlice {
     pub slice: Slice,
     pub ids: Vec<Option<String>>,
 }
@@ -38,13 +38,13 @@ impl IndexedSlice {
 
 impl Endpoint {
     /// With `publishNotReadyAddresses`, `ready` is always true. An absent condition counts as true.
-    pub(crate) fn is_serving(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         self.serving.or(self.ready) != Some(false)
     }
 }
 
 impl Service {
-    pub(crate) fn is_selected(&self, options: &Options) -> bool {
+    pub(super) fn is_selected(&self, options: &Options) -> bool {
         Settings::of(self, options, &mut |_| {}).is_selected
     }
 }
@@ -61,20 +61,20 @@ struct Settings<'a> {
 
 /// Returns a Service's name in the registry. No annotation changes the namespace, which would let a team add its
 /// pods to another team's service.
-pub(crate) fn registry_name(name: &ObjectName, service: &Service) -> Option<ServiceName> {
+pub(super) fn registry_name(name: &ObjectName, service: &Service) -> Option<ServiceName> {
     let own = service.annotations.get("name").filter(|own| !own.is_empty()).unwrap_or(&name.name);
     ServiceName::new(&name.namespace, &to_label(own)).ok()
 }
 
 /// Returns `desired` with what operators and the instance itself have set in its `stored` record.
-pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
+pub(super) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     let is_drained = matches!(stored.mode, Mode::Draining { .. });
     // The syncer's own drain ends when Kubernetes says so.
     let is_own_drain = is_drained && stored.reason == TERMINATING;
     let mut merged = if is_own_drain {
-        quorate_sources::merge(desired, &Instance { mode: Mode::Serving, ..stored.clone() })
+        crate::merge(desired, &Instance { mode: Mode::Serving, ..stored.clone() })
     } else {
-        quorate_sources::merge(desired, stored)
+        crate::merge(desired, stored)
     };
     // An EndpointSlice does not say whether a pod has ever been ready. Only the stored record does.
     if desired.has_never_passed() && has_been_ready(desired, stored) {
@@ -96,7 +96,7 @@ fn has_been_ready(desired: &Instance, stored: &Instance) -> bool {
 
 /// Adds the endpoints of one Service within `extent`, if it is selected. `has_ready` is whether the service has a pod
 /// that serves and is not terminating.
-pub(crate) fn add_endpoints<'a>(
+pub(super) fn add_endpoints<'a>(
     desired: &mut Desired,
     options: &Options,
     name: &ObjectName,

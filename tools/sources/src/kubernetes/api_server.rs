@@ -17,8 +17,8 @@ use kube::{Api, Client, Config, Resource, ResourceExt};
 use quorate::failover::Backoff;
 use quorate_core::text::human::root_cause;
 
-use crate::Options;
-use crate::objects::{
+use super::Options;
+use super::objects::{
     ANNOTATION_PREFIX, Endpoint, Event, Kubernetes, ObjectName, Port, Scope, Service, Slice,
 };
 
