@@ -1,5 +1,6 @@
 //! A simulated host. Its disk and clock persist while its member starts, crashes and restarts.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,7 +36,7 @@ use super::linked_cluster::LinkedCluster;
 use super::network::{Endpoint, Network};
 use super::slow_snapshots::SlowSnapshots;
 use super::socket::{Sockets, address};
-use super::starvation::starve;
+use super::starvation::{BURSTS_MS, PAUSES_MS, starve};
 use super::violations::Violations;
 
 /// State shared by all hosts.
@@ -257,9 +258,21 @@ impl Host {
             return;
         }
         self.shared.network.trace.note(format_args!("starved {} {is_starved}", self.node));
-        self.starvation = is_starved
-            .then(|| TaskGuard::spawn("starvation", starve(self.scheduler.clone(), self.random.fork())));
+        self.starvation = is_starved.then(|| self.spawn_pauses(PAUSES_MS, BURSTS_MS));
         self.scheduler.resume();
+    }
+
+    /// Starves the member with pauses and bursts of these lengths.
+    pub fn pause_repeatedly(&mut self, pause: Duration, burst: Duration) {
+        let exactly = |length: Duration| length.as_millis() as u64..length.as_millis() as u64 + 1;
+        self.starvation = Some(self.spawn_pauses(exactly(pause), exactly(burst)));
+    }
+
+    fn spawn_pauses(&mut self, pauses_ms: Range<u64>, bursts_ms: Range<u64>) -> TaskGuard {
+        TaskGuard::spawn(
+            "starvation",
+            starve(self.scheduler.clone(), self.random.fork(), pauses_ms, bursts_ms),
+        )
     }
 
     /// Returns whether the member runs only in short bursts.

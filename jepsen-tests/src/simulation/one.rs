@@ -364,7 +364,7 @@ async fn run_passing(
     finish_traffic(chaos, traffic, working).await
 }
 
-/// Runs the workload on starved members: first alone, and then for a random time beside other faults.
+/// Runs the workload on starved members: first alone, then beside a cut, and then for a random time beside other faults.
 async fn run_starved(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
@@ -372,6 +372,11 @@ async fn run_starved(
 ) -> Result<(), Violation> {
     let working = traffic.workers.drain(..).map(Worker::run).collect();
     starvation::check(chaos).await.map_err(|what| ("starvation", what))?;
+    if chaos.random.bool() {
+        chaos.heal_all();
+    }
+    starvation::check_ceiling(chaos).await.map_err(|what| ("ceiling", what))?;
+    chaos.network.heal();
     let duration = faults_for.mul_f64(chaos.random.f64());
     chaos.run(duration, true).await;
     chaos.heal_all();

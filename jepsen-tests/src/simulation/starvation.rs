@@ -1,9 +1,11 @@
-//! Starves members of CPU time, and checks that they keep their clients: slow is not gone.
+//! Starves members of CPU time, and checks that they keep their clients, but not once they are cut off.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_coordination::connection::Connect;
+use quorate_coordination::serving::{STARVED_STALE_MAX, Serving};
 use quorate_core::id::{WriteNumber, Zxid};
 use quorate_runtime::scheduler::Scheduler;
 use quorate_state::sessions::inbox::Incoming;
@@ -28,13 +30,22 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 /// The network address of the check's clients.
 const CLIENTS: Node = 200;
 
-/// Lets a member run for about 50 ms between pauses of about a second, until the future is dropped.
-pub async fn starve(scheduler: Scheduler, mut random: fastrand::Rng) {
+/// The usual lengths of a starved member's pauses, and of the bursts between them.
+pub const PAUSES_MS: Range<u64> = 500..1500;
+pub const BURSTS_MS: Range<u64> = 25..75;
+
+/// Lets a member run only in bursts between pauses, until the future is dropped.
+pub async fn starve(
+    scheduler: Scheduler,
+    mut random: fastrand::Rng,
+    pauses_ms: Range<u64>,
+    bursts_ms: Range<u64>,
+) {
     loop {
         scheduler.pause();
-        sleep(Duration::from_millis(random.u64(500..1500))).await;
+        sleep(Duration::from_millis(random.u64(pauses_ms.clone()))).await;
         scheduler.resume();
-        sleep(Duration::from_millis(random.u64(25..75))).await;
+        sleep(Duration::from_millis(random.u64(bursts_ms.clone()))).await;
     }
 }
 
@@ -63,6 +74,32 @@ pub async fn check(chaos: &mut Chaos) -> Result<(), String> {
     held.map_err(|loss| format!("{loss}:{}", describe(chaos)))?;
     if gap > COMMIT_GAP_MAX {
         return Err(format!("no write committed for {gap:.1?}:{}", describe(chaos)));
+    }
+    Ok(())
+}
+
+/// Cuts a member off after a seeded pattern of pauses has begun, on it or on a peer.
+///
+/// # Errors
+/// The member has stayed current beyond its ceiling.
+pub async fn check_ceiling(chaos: &mut Chaos) -> Result<(), String> {
+    let victim = chaos.random.usize(..chaos.hosts.len());
+    let paused = if chaos.random.bool() { victim } else { chaos.random.usize(..chaos.hosts.len()) };
+    let pause = chaos.pause(200, 3000);
+    let burst = chaos.pause(25, 4000);
+    chaos.record_fault("cut during recurring pauses");
+    chaos.hosts[paused].pause_repeatedly(pause, burst);
+    sleep(2 * (pause + burst) + chaos.pause(0, 10_000)).await;
+    let node = chaos.hosts[victim].node;
+    chaos.isolate(node);
+    // A paused member can notice only once it runs again. It then gives one more round its time.
+    let usual_pause = Duration::from_millis(if chaos.hosts[victim].is_starved() { PAUSES_MS.end } else { 0 });
+    let own_pause = if paused == victim { pause } else { usual_pause };
+    let ceiling = STARVED_STALE_MAX + 2 * own_pause + Duration::from_secs(1);
+    sleep(ceiling).await;
+    let serving = chaos.hosts[victim].coordinator().map(|member| member.availability().serving());
+    if serving == Some(Serving::Current) {
+        return Err(format!("member {node} is current {ceiling:.1?} after its cut:{}", describe(chaos)));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! instances that they do not know.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -215,15 +216,22 @@ pub fn datacenters(call: &Call<'_>) -> Response {
     Json([call.datacenter()]).into_response()
 }
 
+/// A member whose data is older names no leader. The shipped proxy then drops it within another 5 s, well before the
+/// lock of a client behind it can pass on. Safety relies on this time, so no measurement extends it.
+const LEADER_AGE_MAX: Duration = Duration::from_secs(5);
+
 /// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
 /// date.
 ///
 /// Clients use this endpoint as a health check and send no token. So a caller without the reader role is not
 /// rejected, but gets the leader's name instead of its address.
 pub fn leader(call: &Call<'_>) -> Response {
-    let (coordinator, admin) = (call.coordinator(), &call.components.backend.admin);
-    let leader =
-        admin.membership.leader().filter(|_| coordinator.availability().serving() == Serving::Current);
+    let coordinator = call.coordinator();
+    let admin = &call.components.backend.admin;
+    let availability = coordinator.availability();
+    let is_current = availability.serving() == Serving::Current
+        && availability.data_age().is_some_and(|age| age < LEADER_AGE_MAX);
+    let leader = admin.membership.leader().filter(|_| is_current);
     let leader = admin.membership.members().into_iter().find(|member| Some(member.id) == leader);
     let is_reader = !coordinator.authorizer().requires_roles()
         || coordinator.view().with_state(|state| state.has_role(&call.identities, Role::Reader));

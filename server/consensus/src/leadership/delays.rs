@@ -14,6 +14,9 @@ use super::timeouts::{
 };
 use crate::membership::voters::Voters;
 
+/// How much later than its pauses predict a handshake may complete.
+const HANDSHAKE_SLACK: Duration = Duration::from_secs(1);
+
 /// A round trip, a sync time, and the length of recurring scheduling pauses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Delay {
@@ -93,6 +96,16 @@ impl Delays {
     /// Returns the peers with a recent measurement.
     pub fn reached(&self, now: Time) -> BTreeSet<u64> {
         self.peers.iter().filter(|(_, peer)| peer.is_recent(now)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether the handshakes with a quorum keep completing as often as the pauses allow.
+    pub fn hears_quorum(&self, now: Time, own_pause: Duration) -> bool {
+        // A handshake can wait for this member twice: to send the request, and to read the response.
+        let is_on_time = |peer: &Peer| {
+            let duration = peer.round_trip() + peer.pause + 2 * own_pause;
+            now < peer.measured_at + MEASURING_INTERVAL + duration + HANDSHAKE_SLACK
+        };
+        self.voters.has_quorum(|voter| voter == self.member || self.peers.get(&voter).is_some_and(is_on_time))
     }
 
     pub fn of_peer(&self, now: Time, member: u64) -> Delay {

@@ -20,6 +20,8 @@ pub(super) const SPEEDUP_MIN: u32 = 4;
 pub(super) const ROUND_TRIP_UNMEASURED: Duration = Duration::from_millis(150);
 /// A sync time counts up to this limit where a failing disk would otherwise delay the detection of a failure.
 pub(super) const SYNC_SLOW: Duration = SECOND;
+/// Pauses raise the age at which a member is stale up to this ceiling, because they also hide that it is cut off.
+pub const STARVED_STALE_MAX: Duration = Duration::from_secs(8);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The timeouts for one round trip and sync time.
@@ -41,6 +43,13 @@ impl Timeouts {
     /// Returns the timeouts for a round trip of at least `round_trip`.
     pub(super) fn at_least(self, round_trip: Duration) -> Timeouts {
         Timeouts { round_trip: self.round_trip.max(round_trip), ..self }
+    }
+
+    /// Returns the timeouts that the network and the disks need by themselves.
+    pub(crate) fn without_pauses(self) -> Timeouts {
+        // A measured round trip can include a pause of each member, and a sync one pause.
+        let round_trip = self.round_trip.saturating_sub(2 * self.pause);
+        Timeouts { round_trip, sync: self.sync.saturating_sub(self.pause), pause: Duration::ZERO, ..self }
     }
 
     pub(crate) fn round_trip(self) -> Duration {
@@ -84,12 +93,16 @@ impl Timeouts {
 
     /// Returns the age at which a member's data is stale. It covers a failover, which so disconnects no client.
     pub fn stale(self) -> Duration {
+        self.failover().min(STARVED_STALE_MAX).max(self.without_pauses().failover())
+    }
+
+    fn failover(self) -> Duration {
         (5 * self.floors.election_max).max(3 * SECOND) + self.delay(24, 8)
     }
 
     /// Returns the timeout of a wait for a new leader and its first writes.
     pub fn new_leader(self) -> Duration {
-        self.stale() + self.stall()
+        self.failover() + self.stall()
     }
 
     /// Returns how long a request waits for this member to apply a write that it depends on.

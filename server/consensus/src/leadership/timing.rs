@@ -61,6 +61,17 @@ impl TimingModel {
         self.with_own_delays(|measured| measured.quorum)
     }
 
+    /// Returns the age at which this member's data is stale.
+    pub(crate) fn stale_after(&self) -> Duration {
+        let own_pause = self.own_pause();
+        // Pauses explain a late round only while a quorum still responds. A member that is cut off gains nothing by waiting.
+        if self.measured.lock().delays.hears_quorum(self.origin.elapsed(), own_pause) {
+            self.of_quorum().stale()
+        } else {
+            self.of_quorum().without_pauses().stale()
+        }
+    }
+
     /// Returns the round trip to a peer, if it has responded.
     pub fn round_trip(&self, member: u64) -> Option<Duration> {
         self.measured.lock().delays.round_trip(member)

@@ -212,10 +212,11 @@ pub(crate) async fn run(
         rounds.apply(reads.local.progress_now().index);
         serving.current_at.send_replace(rounds.current_at);
         let now = Instant::now();
-        // A late wakeup means that this process was paused. Give a new round time to complete before
-        // the member becomes stale and disconnects its clients.
-        if now - std::mem::replace(&mut last_wakeup, now) > 3 * ROUND_PERIOD {
-            paused_until = now + ROUND_PERIOD + timing.of_quorum().network_delay();
+        // A late wakeup means that this process was paused. Give a new round time to complete before the member
+        // disconnects its clients, but only once: a series of pauses must not keep it current.
+        let was_paused = now - std::mem::replace(&mut last_wakeup, now) > 3 * ROUND_PERIOD;
+        if was_paused && !rounds.has_expired {
+            paused_until = now + ROUND_PERIOD + timing.of_quorum().without_pauses().network_delay();
         }
         let previous = *serving.state.borrow();
         let state = match is_removed(&reads, rounds.current_at.is_some())
@@ -224,7 +225,7 @@ pub(crate) async fn run(
             .or(*fault.borrow())
         {
             Some(reason) => Serving::Stale(reason),
-            None => match rounds.state(previous, now - started, timing.of_quorum().stale()) {
+            None => match rounds.state(previous, now - started, timing.stale_after()) {
                 Serving::Stale(_) if timing.disk_stall().is_some() => {
                     Serving::Stale(StaleReason::DiskStalled)
                 }
