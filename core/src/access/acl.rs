@@ -140,6 +140,12 @@ impl Identity {
         Identity { scheme: Identity::SUPER.into(), id: String::new() }
     }
 
+    /// Returns the identity that a member adds to a client's when it deletes that client's own nodes. It passes every
+    /// check too, but is not the client's.
+    pub fn cleanup() -> Identity {
+        Identity { scheme: Identity::SUPER.into(), id: "cleanup".into() }
+    }
+
     /// Returns the identity `link:NAME`, which represents another cluster in ACLs and roles. A link is a
     /// connection that shares services and configuration between two clusters, and `name` is the link's name.
     pub fn of_link(name: &str) -> Identity {

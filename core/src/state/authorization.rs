@@ -15,6 +15,7 @@ use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::tree::node::Slot;
 use crate::tree::path::{self, CONFIG_PATH};
+use crate::watches::change::Change;
 
 impl State {
     /// Returns one of `paths` for each combination of ACL and rules among them, so that a caller who may read those may
@@ -251,6 +252,15 @@ impl State {
         roles::is_in_roles_subtree(path)
             && self.cluster.cluster_version.supports_roles()
             && !self.has_role(identities, Role::Operator)
+    }
+
+    /// Returns whether the node of a past `change` still exists, and has an ACL that denies these identities READ. The
+    /// change's value may be its current one.
+    pub fn acl_hides_change(&self, change: &Change, identities: &[Identity]) -> bool {
+        self.tree.lookup(&change.path).is_some_and(|slot| {
+            self.tree.stat(slot).czxid == change.stat.czxid
+                && !self.acl_grants(slot, Permissions::READ, identities)
+        })
     }
 
     /// Returns whether both the node's ACL and the roles grant these identities one of the `requested`

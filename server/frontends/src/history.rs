@@ -49,7 +49,8 @@ pub async fn read(coordinator: &Coordinator, identities: &[Identity], query: Que
             page.next = Some(first);
             for change in changes.into_iter().rev() {
                 let may_read = state.roles_permit_read(&change.path, identities)
-                    && acl::permits(&change.acl, Permissions::READ, identities);
+                    && acl::permits(&change.acl, Permissions::READ, identities)
+                    && !state.acl_hides_change(&change, identities);
                 page.has_denied |= !may_read;
                 page.changes.extend(may_read.then_some(change));
             }

@@ -3,6 +3,7 @@
 import http.client
 import json
 import logging
+import queue
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -146,3 +147,22 @@ class Host(ExitStack):
     def relay(self, listener: str) -> str:
         """Returns an endpoint that leads to a member from this host. grpcio and kazoo cannot choose their address."""
         return self.enter_context(Proxy([self.port(listener)], source=self.address)).address
+
+
+class Stream:
+    """A session's stream, which resumes the `earlier` one if there is any. Read it through one of its iterators."""
+
+    def __init__(self, host: Host, earlier: "Stream | None" = None, acknowledged: int = 0, **options: object) -> None:
+        self.frames: queue.Queue[Any] = queue.Queue()
+        host.callback(self.frames.put, None)
+        resume = earlier and {"session_id": earlier.connected.session_id, "password": earlier.connected.password}
+        connect = {"timeout_ms": 40_000, "credentials": host.credentials, "resume": resume, **options}
+        self.send(connect=connect, acknowledged=acknowledged)
+        self.call = session_pb2_grpc.SessionStub(host.channel).Open(iter(self.frames.get, None), timeout=2 * TIMEOUT)
+        self.connected: Any = host.first_of(self.call).connected
+        self.messages = (message for frame in self.call for message in frame.messages)
+        self.replies = (message.reply for message in self.messages)
+        self.notices = (notice for frame in self.call for notice in frame.notices)
+
+    def send(self, **fields: object) -> None:
+        self.frames.put(session_pb2.ClientFrame(**fields))

@@ -33,7 +33,8 @@ impl Who {
     ///   `unverified` field.
     pub(super) fn of(identities: &[Identity], access: &Access) -> Who {
         let mut caller = Who::default();
-        for identity in identities {
+        let cleanup = Identity::cleanup();
+        for identity in identities.iter().filter(|identity| **identity != cleanup) {
             let user = (identity.scheme == "digest").then(|| acl::digest_user(&identity.id)).flatten();
             let shown = match user {
                 Some(user) => match access.verify_digest(&identity.id) {

@@ -120,6 +120,7 @@ impl NewLease<'_> {
             let contender = lease.close_if_rejected(&mut connection, joined).await?;
             let Some(wait) = wait else { break contender };
             if lease.wait_for_lock(&mut connection, &contender, deadline).await? {
+                lease.close_if_rejected(&mut connection, lease.check_may_take(path)).await?;
                 // The last confirmed heartbeat may be old, but the response promises a whole TTL.
                 lease.extend(&contender.path).await?;
                 break contender;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_coordination::connection::Connection;
-use quorate_core::access::acl::AclEntry;
+use quorate_core::access::acl::{AclEntry, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, Create, Guard, MultiOperation, Operation, queue_number};
@@ -152,6 +152,20 @@ impl Lease<'_> {
         self.check_readable(&contender.lock)?;
         let queue = self.discovery.lock_queues().of(&contender.lock);
         self.coordinator().view().with_state(|state| queue.predecessor(state, contender))
+    }
+
+    /// Fails with `NoAuth` unless the caller could still join the queue at `path`, as it must for its turn there.
+    pub(super) fn check_may_take(&self, path: &str) -> Result<(), Error> {
+        self.check_readable(path)?;
+        let new_contender = join(path, CONTENDER);
+        let view = self.coordinator().view();
+        match view
+            .with_state(|state| state.authorize_path(&new_contender, Permissions::CREATE, self.identities))
+        {
+            Err(error) if error.kind == ErrorKind::NoAuth => Err(Error::new(ErrorKind::NoAuth, path)),
+            // A queue that is gone has taken the caller's node with it.
+            _ => Ok(()),
+        }
     }
 
     /// Fails with `NoAuth` if the node at `path` exists, and the caller may not read it.

@@ -23,7 +23,7 @@ use super::Lease;
 use super::locks::{deletion, exists};
 
 /// What a caller says about its shards.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ShardReport {
     /// The number of the service's shards.
     pub count: NonZeroU32,

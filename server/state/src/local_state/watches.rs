@@ -440,6 +440,8 @@ impl Inner {
                 let event = filter_by_roles(state, &change, event, caller.identities);
                 if let Some(event) = event
                     && acl::permits(&list, Permissions::READ, caller.identities)
+                    // The event about a parent's children has no value.
+                    && !(event.body.path == change.path && state.acl_hides_change(&change, caller.identities))
                 {
                     if outbox.is_half_full() {
                         return Err(Error::new(

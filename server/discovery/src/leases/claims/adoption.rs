@@ -22,6 +22,10 @@ impl Unclaimed {
         Unclaimed(nodes.into_iter().map(|(path, stat)| (path, stat.czxid)).collect())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Removes and returns the node that an earlier stream has created for `claim`.
     pub fn adopt(&mut self, state: &State, claim: &Claim) -> Option<Node> {
         let path = match &claim.known {

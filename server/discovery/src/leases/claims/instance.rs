@@ -1,19 +1,21 @@
 //! Keeps a claim on a registration, and moves the instance's shards.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::ServiceName;
-use quorate_core::tree::path::is_within;
+use quorate_core::registry::shards::Queue;
+use quorate_core::tree::path::{is_within, parent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::keeper::Keeper;
-use super::{ClaimState, InstanceClaim, Intent, Node, Notice};
+use super::{ClaimState, InstanceClaim, Intent, Node, Notice, Stream};
 use crate::leases::shards::ShardTaker;
-use crate::leases::{Changes, RESTORED, ShardReport};
+use crate::leases::{Changes, RESTORED, ShardGrant, ShardReport};
 use crate::registrar::{Inheritance, Lifetime, removed};
 use crate::resumption::claimed_marker_path;
 
@@ -62,7 +64,7 @@ impl Keeper {
         // Even a claim without a node may have got shards on an earlier stream.
         let mut nodes = self.instance_nodes(&registration);
         if registration.has_turn() && self.latest().shards.is_some() {
-            nodes.extend(self.shard_nodes(&registration));
+            nodes.extend(self.stream.shard_nodes(&registration.service, &registration.id));
         }
         Box::pin(self.delete(nodes)).await;
         outcome
@@ -172,7 +174,13 @@ impl Keeper {
             }
             notice.error = Some(error);
         }
-        match Box::pin(taker.grants()).await {
+        let mut grants = Box::pin(taker.grants()).await;
+        if let Ok(grants) = &mut grants
+            && let Some(denial) = self.withhold_denied(grants, &taker.service, report)
+        {
+            notice.error = Some(denial);
+        }
+        match grants {
             // The next step may still reject the claim, or withdraw the instance from a queue.
             Ok(grants) if grants.is_empty() && is_busy && (!self.is_announced || notice.is_deregistered) => {}
             Ok(grants) if grants.is_empty() && notice.is_deregistered => return Ok(true),
@@ -199,6 +207,27 @@ impl Keeper {
         Ok(false)
     }
 
+    /// Removes the grants that are new to the client, and that it may no longer take. Returns the denial.
+    fn withhold_denied(
+        &self,
+        grants: &mut Vec<ShardGrant>,
+        service: &ServiceName,
+        report: &ShardReport,
+    ) -> Option<Error> {
+        let lease = self.lease();
+        let mut denial = None;
+        grants.retain(|grant| {
+            if self.has_announced(grant) || report.confirmed.contains(&(grant.shard, grant.token)) {
+                return true;
+            }
+            let checked = lease
+                .check_readable(&service.shards_path())
+                .and_then(|()| lease.check_may_take(&Queue::Shard(grant.shard).path(service)));
+            checked.map_err(|error| denial = Some(error)).is_ok()
+        });
+        denial
+    }
+
     /// Returns the instance's marker and its node, which one transaction has created. Deleting them in this order
     /// [records](crate::resumption) that the process has closed the registration.
     fn instance_nodes(&self, registration: &Registration) -> Vec<Node> {
@@ -206,20 +235,33 @@ impl Keeper {
             |node: &Node| [Node { path: registration.marker.clone(), token: node.token }, node.clone()];
         self.node.iter().flat_map(with_marker).collect()
     }
+}
 
-    /// Returns the instance's places in the queues of shards.
-    fn shard_nodes(&self, registration: &Registration) -> Vec<Node> {
-        let root = registration.service.shards_path();
-        self.stream.discovery.coordinator().view().with_state(|state| {
+impl Stream {
+    /// Returns the places of the session's instance `id` in the queues of shards.
+    fn shard_nodes(&self, service: &ServiceName, id: &str) -> Vec<Node> {
+        let root = service.shards_path();
+        self.discovery.coordinator().view().with_state(|state| {
             let is_own = |path: &str| {
                 is_within(path, &root)
-                    && state.peek(path).is_some_and(|(_, data)| data == Some(registration.id.as_bytes()))
+                    && state.peek(path).is_some_and(|(_, data)| data == Some(id.as_bytes()))
             };
-            let nodes = state.ephemeral_nodes(self.stream.key.0, |_| true).into_iter();
+            let nodes = state.ephemeral_nodes(self.key.0, |_| true).into_iter();
             nodes
                 .filter(|(path, _)| is_own(path))
                 .map(|(path, stat)| Node { path, token: stat.czxid })
                 .collect()
         })
+    }
+
+    /// Removes the entries of `report` that name no node of the instance, and so have no effect.
+    pub(super) fn trim_report(&self, claim: &InstanceClaim, report: &mut ShardReport) {
+        let nodes = self.shard_nodes(&claim.service, &claim.instance.id);
+        let places = BTreeSet::from_iter(nodes.iter().map(|node| (parent(&node.path), node.token)));
+        for entries in [&mut report.confirmed, &mut report.released] {
+            entries.retain(|(shard, token)| {
+                places.contains(&(&Queue::Shard(*shard).path(&claim.service), *token))
+            });
+        }
     }
 }

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Charge, Claim, ClaimState, Intent, Node, Notice, Stream, Subject, Update};
-use crate::leases::Lease;
 use crate::leases::locks::deletion;
+use crate::leases::{Lease, ShardGrant};
 use crate::writer::Written;
 
 /// Keeps one claim, from its request to its last notice.
@@ -32,7 +32,7 @@ pub(super) struct Keeper {
     access_changes: watch::Receiver<()>,
     /// The earlier claim on the same path, if the client was releasing one.
     predecessor: Option<watch::Sender<Update>>,
-    charge: Option<Charge>,
+    charge: Charge,
     posted: Option<Notice>,
     /// When a denial that lasts will cost the claim.
     revoke_at: Option<Instant>,
@@ -46,7 +46,7 @@ impl Keeper {
         updates: watch::Receiver<Update>,
         claim: &Claim,
         adopted: Option<Node>,
-        charge: Option<Charge>,
+        charge: Charge,
     ) -> Keeper {
         let predecessor =
             claim.subject.exclusive_path().and_then(|path| stream.table.lock().releases.get(&path).cloned());
@@ -119,7 +119,7 @@ impl Keeper {
 
     pub fn set_node(&mut self, node: Node) {
         self.node = Some(node);
-        self.charge = None;
+        self.charge.request = None;
     }
 
     /// Returns the client's latest update. [`Keeper::wait`] returns after a later one.
@@ -162,6 +162,13 @@ impl Keeper {
         }
     }
 
+    /// Returns whether the last notice has listed this grant. Its shards are in ascending order.
+    pub fn has_announced(&self, grant: &ShardGrant) -> bool {
+        let shards = self.posted.as_ref().map_or(&[][..], |notice| &notice.shards);
+        let found = shards.binary_search_by_key(&grant.shard, |posted| posted.shard);
+        found.is_ok_and(|index| shards[index].token == grant.token)
+    }
+
     fn is_revoked(&self) -> bool {
         self.posted.as_ref().is_some_and(|notice| notice.state == ClaimState::Revoked)
     }
@@ -201,7 +208,7 @@ impl Keeper {
                 Err(error)
                     if error.kind == ErrorKind::NoAuth && identities.len() == self.identities.len() =>
                 {
-                    identities.push(Identity::superuser());
+                    identities.push(Identity::cleanup());
                 }
                 Err(error) => {
                     tracing::debug!(%error, "failed to release a claim; will retry");

@@ -27,15 +27,34 @@ impl Keeper {
         let may_wait = claim.may_wait || self.is_announced;
         Box::pin(self.await_turn(&node, &contender, may_wait)).await?;
         while self.latest().intent == Intent::Hold {
-            let changed = self.next_change(&node.path);
+            let changed = self.next_change_of(&contender);
             // The queue may have been empty because an operator has deleted it.
             if !self.owns(&node) {
                 return Err(deleted(&node));
             }
-            self.post(Notice { error: self.lease().check_readable(&node.path).err(), ..Notice::default() });
+            self.post(Notice { error: self.denial(&contender), ..Notice::default() });
             self.wait(changed, None).await;
         }
         Ok(())
+    }
+
+    /// Subscribes to the next change of the contender's node, or of the ACL of its lock.
+    fn next_change_of(&self, contender: &Contender) -> impl Future<Output = ()> + use<> {
+        let own = self.next_change(&contender.path);
+        let lock = self.next_change(&contender.lock);
+        async move {
+            tokio::select! {
+                biased;
+                () = own => {}
+                () = lock => {}
+            }
+        }
+    }
+
+    /// Returns why the client may no longer wait for the lock or hold it.
+    fn denial(&self, contender: &Contender) -> Option<Error> {
+        let lease = self.lease();
+        lease.check_readable(&contender.lock).and_then(|()| lease.check_readable(&contender.path)).err()
     }
 
     async fn enqueue(&mut self, claim: &mut LockClaim) -> Result<(), Error> {
@@ -48,13 +67,15 @@ impl Keeper {
         })?)
     }
 
-    /// Returns once no contender is before this one, or once the client has released the claim.
+    /// Returns once the client holds the lock, or has released the claim.
     async fn await_turn(&mut self, node: &Node, contender: &Contender, may_wait: bool) -> Result<(), Error> {
         let stream = self.stream.clone();
         let coordinator = stream.discovery.coordinator();
         let queue = stream.discovery.lock_queues().of(&contender.lock);
+        // An earlier stream may have granted the lock, unless another contender is still ahead.
+        let mut may_hold = self.is_announced;
         while self.latest().intent == Intent::Hold {
-            let changed = self.next_change(&node.path);
+            let changed = self.next_change_of(contender);
             if !self.owns(node) {
                 return Err(deleted(node));
             }
@@ -63,7 +84,12 @@ impl Keeper {
                 queue.predecessor(state, contender).map(|found| found.map(|path| self.next_change(&path)))
             });
             let (departure, delay, warning) = match (departure, self.lease().restore_delay(stream.ttl)) {
-                (Ok(None), None) => return Ok(()),
+                (Ok(None), None) if !may_hold => return self.lease().check_may_take(&contender.lock),
+                (Ok(None), None) if self.denial(contender).is_none() || self.has_never_waited(contender) => {
+                    return Ok(());
+                }
+                // A holder must get its time to stop, and a waiter must not start. `Waiting` does both.
+                (Ok(None), None) => (None, None, None),
                 (Ok(None), delay) => (None, delay, Some(Error::new(ErrorKind::Unavailable, RESTORED))),
                 (Ok(departure), _) => (departure, None, None),
                 // The queue cannot be read while it is being imported.
@@ -74,7 +100,8 @@ impl Keeper {
                     .map_or_else(|| format!("another client holds {}", contender.lock), |error| error.detail);
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
-            let error = self.lease().check_readable(&node.path).err().or(warning);
+            may_hold &= departure.is_none();
+            let error = self.denial(contender).or(warning);
             self.post(Notice { state: ClaimState::Waiting, error, ..Notice::default() });
             let event = async {
                 tokio::select! {
@@ -91,5 +118,11 @@ impl Keeper {
             self.wait(event, delay.map(|delay| Instant::now() + delay)).await;
         }
         Ok(())
+    }
+
+    /// Returns whether a contender that is first has been so from the start, because its queue has not changed since.
+    fn has_never_waited(&self, contender: &Contender) -> bool {
+        let lock = self.stream.discovery.directory().stat(&contender.lock);
+        lock.is_some_and(|lock| lock.pzxid == contender.token)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
@@ -10,6 +11,13 @@ use quorate_core::registry::{Instance, ServiceName};
 
 use crate::leases::{ShardGrant, ShardReport};
 use crate::resumption::Adjustments;
+
+/// The estimated memory of a keeper, without its paths and identities.
+const KEEPER_BYTES: usize = 4 << 10;
+/// How many copies of its path a keeper has, with those in its subscriptions.
+const PATH_COPIES: usize = 8;
+/// The memory of one entry in a report on shards, with its part of the set's node.
+const REPORT_ENTRY_BYTES: usize = 32;
 
 /// A client's request to keep something for its session.
 #[derive(Debug)]
@@ -119,4 +127,35 @@ pub enum ClaimState {
     Revoked,
     /// The claim has no node any more.
     Ended,
+}
+
+impl Claim {
+    /// Estimates the memory that keeping the claim takes.
+    pub(super) fn keeper_bytes(&self, identities: &[Identity]) -> usize {
+        let path_bytes = match &self.subject {
+            Subject::Lock(lock) => lock.path.len(),
+            Subject::Node(node) => node.path.len(),
+            // The names of services and instances are short.
+            Subject::Instance(_) => 0,
+        };
+        let known_bytes = self.known.as_ref().map_or(0, |node| node.path.len());
+        let identity_bytes: usize =
+            identities.iter().map(|identity| size_of::<Identity>() + identity.id.len()).sum();
+        KEEPER_BYTES + PATH_COPIES * path_bytes.max(known_bytes) + identity_bytes
+    }
+}
+
+impl Update {
+    pub(super) fn bytes(&self) -> usize {
+        let entries = self.shards.as_ref().map_or(0, |report| report.confirmed.len() + report.released.len());
+        entries * REPORT_ENTRY_BYTES
+    }
+}
+
+impl Notice {
+    pub(super) fn bytes(&self) -> usize {
+        let path_bytes = self.node.as_ref().map_or(0, |node| node.path.len());
+        let error_bytes = self.error.as_ref().map_or(0, |error| error.detail.len());
+        size_of::<Notice>() + path_bytes + error_bytes + size_of_val(self.shards.as_slice())
+    }
 }

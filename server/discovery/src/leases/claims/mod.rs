@@ -6,6 +6,7 @@
 //! - a node that the client may rely on is deleted only after the client has released it;
 //! - a claim that has ended has no node left;
 //! - no two claims share a node;
+//! - claims and their unsent notices count against the client's share of the member's memory;
 //! - writes are fenced by the connection's epoch, so a new stream sees all that earlier ones have done.
 
 mod adoption;
@@ -40,14 +41,16 @@ use super::LeaseKey;
 use crate::Discovery;
 use crate::writer::Writer;
 
-/// The maximum number of a stream's claims, and of its unsent notices. Beyond it, the stream ends.
+/// The maximum number of a stream's claims. Beyond it, the stream ends.
 const CLAIMS_MAX: usize = 2 * EPHEMERALS_MAX;
+/// A stream may have this many small claims whatever other streams hold, so that a slow reader costs no client its lock.
+const CLAIMS_RESERVED: usize = 16;
 /// The maximum memory of a stream's claims that have no node yet. Further claims are rejected.
 const STARTING_BYTES_MAX: usize = 32 << 20;
-/// The estimated memory of such a claim, without its request.
-const STARTING_OVERHEAD: usize = 4 << 10;
-/// A batch of notices ends once it has this many notices and shards.
-const BATCH_ITEMS: usize = 1024;
+/// The memory of unsent notices at which the stream's further requests wait.
+const NOTICE_BYTES_MAX: usize = 8 << 20;
+/// A batch of notices ends once it has this size.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The claims of one stream. Dropping it stops keeping them, but leaves their nodes.
 pub struct Claims {
@@ -74,19 +77,27 @@ struct Stream {
     turns: WeakTable<String, Semaphore>,
     table: Mutex<Table>,
     has_notices: Notify,
+    notices_taken: Notify,
 }
 
 #[derive(Default)]
 struct Table {
-    updates: BTreeMap<u64, watch::Sender<Update>>,
+    /// The channel to each claim's keeper, and the charge for the latest update in it.
+    updates: BTreeMap<u64, (watch::Sender<Update>, BacklogShare)>,
     /// By their paths, the nodes and instances that are being released.
     releases: BTreeMap<String, watch::Sender<Update>>,
     /// Only a claim's latest notice is kept.
     notices: BTreeMap<u64, Notice>,
+    notice_bytes: usize,
+    notice_share: BacklogShare,
 }
 
-/// Counts the memory of a claim that has no node yet.
-type Charge = (OwnedSemaphorePermit, BacklogShare);
+/// Counts the memory of a claim's keeper.
+struct Charge {
+    _keeper: BacklogShare,
+    /// The request, which is kept until the claim has its node.
+    request: Option<(OwnedSemaphorePermit, BacklogShare)>,
+}
 
 impl Claims {
     /// Starts to serve the claims of a connection.
@@ -99,17 +110,40 @@ impl Claims {
             outbox: connection.closer.clone(),
             starting_bytes: Arc::new(Semaphore::new(STARTING_BYTES_MAX)),
             turns: WeakTable::default(),
-            table: Mutex::default(),
+            table: Mutex::new(Table {
+                notice_share: connection.closer.backlog().share(0),
+                ..Table::default()
+            }),
             has_notices: Notify::new(),
+            notices_taken: Notify::new(),
         });
         let unclaimed = discovery.coordinator().view().with_state(|state| Unclaimed::of(state, stream.key.0));
         (Claims { stream: stream.clone(), unclaimed, highest_xid: 0, task: None }, Notices(stream))
     }
 
+    /// Waits while the client has too many unread notices, as it does for unread replies. Cancel safe.
+    pub async fn wait_for_capacity(&self) {
+        let has_capacity = || {
+            let bytes = self.stream.table.lock().notice_bytes;
+            bytes < SHORT_QUEUE_BYTES || bytes < NOTICE_BYTES_MAX && !self.stream.outbox.backlog().is_full()
+        };
+        while !has_capacity() {
+            self.stream.notices_taken.notified().await;
+        }
+    }
+
     /// Makes or changes the claim `xid`. Does not wait, so that it delays no heartbeat.
-    pub fn submit(&mut self, xid: u64, claim: Claim, identities: &[Identity]) {
+    pub fn submit(&mut self, xid: u64, mut claim: Claim, identities: &[Identity]) {
+        let backlog = self.stream.outbox.backlog().clone();
+        // The report of a claim that has shards must not be rejected. Without its surplus, the limits on nodes bound it.
+        if backlog.is_full()
+            && let (Subject::Instance(instance), Some(report)) = (&claim.subject, &mut claim.update.shards)
+        {
+            self.stream.trim_report(instance, Arc::make_mut(report));
+        }
+        let share = backlog.share(claim.update.bytes());
         let path = claim.subject.exclusive_path();
-        let known = self.stream.table.lock().updates.get(&xid).cloned();
+        let known = self.stream.table.lock().updates.get(&xid).map(|(updates, _)| updates.clone());
         let updates = match known {
             Some(updates) => {
                 updates.send_modify(|last| {
@@ -125,10 +159,10 @@ impl Claims {
             },
         };
         let mut table = self.stream.table.lock();
-        if let Some(path) = path
-            && updates.borrow().intent == Intent::Release
-            && table.updates.contains_key(&xid)
-        {
+        // The claim may have ended meanwhile.
+        let Some((_, charged)) = table.updates.get_mut(&xid) else { return };
+        *charged = share;
+        if let Some(path) = path.filter(|_| updates.borrow().intent == Intent::Release) {
             table.releases.insert(path, updates);
         }
     }
@@ -161,11 +195,16 @@ impl Claims {
             );
             return None;
         }
-        // A claim that has its node is bounded by the limits on nodes, and must not be lost to a shortage.
-        let charge =
-            match adopted.is_none().then(|| self.stream.charge(claim.bytes, claim.is_resent)).transpose() {
-                Ok(charge) => charge,
-                Err(error) if may_have_shards && claim.update.shards.is_some() => {
+        let keeper_bytes = claim.keeper_bytes(identities);
+        let mut charge = Charge { _keeper: self.stream.outbox.backlog().share(keeper_bytes), request: None };
+        // A claim that has its node was admitted on an earlier stream, and must not be lost to a shortage.
+        if adopted.is_none() {
+            let must_clean_up =
+                may_have_shards && claim.update.shards.is_some() && !self.unclaimed.is_empty();
+            let admitted = if must_clean_up { Ok(()) } else { self.stream.admit(&claim) };
+            match admitted.and_then(|()| self.stream.charge_request(keeper_bytes, claim.bytes)) {
+                Ok(request) => charge.request = Some(request),
+                Err(error) if must_clean_up => {
                     self.stream.outbox.close(error);
                     return None;
                 }
@@ -173,9 +212,10 @@ impl Claims {
                     self.reject(xid, error);
                     return None;
                 }
-            };
+            }
+        }
         let (updates, receiver) = watch::channel(claim.update.clone());
-        self.stream.table.lock().updates.insert(xid, updates.clone());
+        self.stream.table.lock().updates.insert(xid, (updates.clone(), BacklogShare::default()));
         let keeper = Keeper::new(self.stream.clone(), xid, identities, receiver, &claim, adopted, charge);
         let (keepers, _) = self.task.get_or_insert_with(|| {
             let (sender, mut receiver) = mpsc::channel(CLAIMS_MAX);
@@ -184,18 +224,32 @@ impl Claims {
             (sender, TaskGuard::spawn("claims", keepers.for_each_concurrent(None, |keeper| keeper)))
         });
         if keepers.try_send(Box::pin(keeper.run(claim.subject))).is_err() {
-            self.stream.outbox.close(too_many_claims());
+            let detail = format!("the session has over {CLAIMS_MAX} claims");
+            self.stream.outbox.close(Error::new(ErrorKind::Overloaded, detail));
         }
         Some(updates)
     }
 }
 
 impl Stream {
-    fn charge(&self, request_bytes: usize, is_resent: bool) -> Result<Charge, Error> {
-        let bytes = (STARTING_OVERHEAD + request_bytes).min(STARTING_BYTES_MAX);
-        if !is_resent && STARTING_BYTES_MAX - self.starting_bytes.available_permits() > SHORT_QUEUE_BYTES {
-            self.outbox.backlog().admit_large()?;
+    /// Checks that the client has memory left for a new claim.
+    fn admit(&self, claim: &Claim) -> Result<(), Error> {
+        if claim.bytes < SHORT_QUEUE_BYTES && self.table.lock().updates.len() < CLAIMS_RESERVED {
+            return Ok(());
         }
+        self.outbox.backlog().admit_large().map_err(|_| {
+            let detail = "the client's claims and unread responses exceed its share of this member's memory; \
+                          retry with backoff or raise client_memory_mb";
+            Error::new(ErrorKind::Overloaded, detail)
+        })
+    }
+
+    fn charge_request(
+        &self,
+        keeper_bytes: usize,
+        request_bytes: usize,
+    ) -> Result<(OwnedSemaphorePermit, BacklogShare), Error> {
+        let bytes = (keeper_bytes + request_bytes).min(STARTING_BYTES_MAX);
         let permit = self.starting_bytes.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
             let detail = format!(
                 "the session's new claims exceed {} MiB; retry with backoff",
@@ -203,7 +257,7 @@ impl Stream {
             );
             Error::new(ErrorKind::Overloaded, detail)
         })?;
-        Ok((permit, self.outbox.backlog().share(bytes)))
+        Ok((permit, self.outbox.backlog().share(request_bytes)))
     }
 
     fn post(&self, xid: u64, notice: Notice) {
@@ -216,11 +270,18 @@ impl Stream {
         if notice.state == ClaimState::Ended {
             table.updates.remove(&xid);
         }
-        table.notices.insert(xid, notice);
-        if table.notices.len() > CLAIMS_MAX {
-            self.outbox.close(too_many_claims());
-        }
+        let added = notice.bytes();
+        let replaced = table.notices.insert(xid, notice).map_or(0, |replaced| replaced.bytes());
+        let bytes = table.notice_bytes + added - replaced;
+        table.set_notice_bytes(bytes);
         self.has_notices.notify_one();
+    }
+}
+
+impl Table {
+    fn set_notice_bytes(&mut self, bytes: usize) {
+        self.notice_bytes = bytes;
+        self.notice_share.set(bytes);
     }
 }
 
@@ -229,12 +290,17 @@ impl Notices {
     pub fn take(&self) -> Vec<(u64, Notice)> {
         let mut table = self.0.table.lock();
         let mut taken = Vec::new();
-        let mut items = 0;
-        while items < BATCH_ITEMS
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES
             && let Some((xid, notice)) = table.notices.pop_first()
         {
-            items += 1 + notice.shards.len();
+            bytes += notice.bytes();
             taken.push((xid, notice));
+        }
+        if bytes > 0 {
+            let left = table.notice_bytes - bytes;
+            table.set_notice_bytes(left);
+            self.0.notices_taken.notify_one();
         }
         taken
     }
@@ -259,8 +325,4 @@ impl Subject {
             Subject::Node(_) | Subject::Lock(_) => None,
         }
     }
-}
-
-fn too_many_claims() -> Error {
-    Error::new(ErrorKind::Overloaded, format!("the session has over {CLAIMS_MAX} claims or unread notices"))
 }
