@@ -7,6 +7,7 @@
 
 mod claims;
 mod whole_values;
+mod window;
 mod writer;
 
 use std::sync::Arc;
@@ -29,10 +30,12 @@ use quorate_proto::convert::{SessionRequest, bytes16};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::claims::claim_from_wire;
 use self::whole_values::WholeValues;
+use self::window::Window;
 use self::writer::Writer;
 use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, caller_of, to_status};
@@ -124,9 +127,13 @@ impl v1::session_server::Session for SessionService {
         let (claims, notices) =
             takes_claims.then(|| Claims::new(&self.context.discovery, &connection)).unzip();
         let identities = Arc::new(Mutex::new(identities));
-        let (receipts, received) = connect_request.whole_values.then(|| watch::channel(())).unzip();
-        let whole_values = received
-            .map(|received| WholeValues::new(self.context.coordinator.clone(), identities.clone(), received));
+        let backlog = connection.outbox.backlog().clone();
+        let (receipts, received) =
+            connect_request.whole_values.then(|| watch::channel(Instant::now())).unzip();
+        let whole_values = received.map(|received| {
+            let coordinator = self.context.coordinator.clone();
+            WholeValues::new(coordinator, identities.clone(), Window::new(received), &backlog)
+        });
         let reader = Reader {
             context: self.context.clone(),
             identities,
@@ -140,11 +147,9 @@ impl v1::session_server::Session for SessionService {
             is_read_only,
         };
         connection.outbox.accept_shared_reads();
-        let backlog = connection.outbox.backlog().clone();
         let writer = Writer {
             greeting: Some(v1::server_frame::Greeting::Connected(accepted)),
             outbox: connection.outbox,
-            unsent: Vec::new(),
             notices,
             whole_values,
             delivery: self.context.coordinator.metrics().delivery.clone(),
@@ -175,7 +180,7 @@ struct Reader {
     inbox: InboxSender,
     closer: Outbox,
     claims: Option<Claims>,
-    receipts: Option<watch::Sender<()>>,
+    receipts: Option<watch::Sender<Instant>>,
     is_read_only: bool,
 }
 
@@ -201,7 +206,7 @@ impl Reader {
     async fn take(&mut self, mut frame: SessionFrame) -> Result<(), Ended> {
         self.acknowledged = self.acknowledged.max(frame.head.acknowledged);
         if let Some(receipts) = self.receipts.as_ref().filter(|_| frame.head.receipt) {
-            receipts.send_replace(());
+            receipts.send_replace(Instant::now());
         }
         if let Some(heartbeat) = &frame.head.heartbeat {
             // The outbox is closed, so the client gets no more responses. Do not keep its session alive.
@@ -232,6 +237,7 @@ impl Reader {
                 && let Ok(v1::Request { xid, operation: Some(v1::request::Operation::Claim(claim)), .. }) =
                     request
             {
+                claims.wait_for_capacity().await;
                 match claim_from_wire(xid, *claim) {
                     Ok(claim) => claims.submit(xid, claim, &self.identities.lock()),
                     Err(error) => claims.reject(xid, error),

@@ -1,13 +1,13 @@
 """The session protocol for a team's client: throttled writes, a withdrawn right, and large values."""
 
-import queue
+import time
 
 import pytest
 
-from quorate.v1 import common_pb2, session_pb2, session_pb2_grpc
+from quorate.v1 import common_pb2
 from support.polling import TIMEOUT, eventually
 
-from .shared import Host, Shared
+from .shared import Host, Shared, Stream
 
 NODE = "/apps/shop/counter"
 WRITES = 300
@@ -20,21 +20,7 @@ def host(stack):
     return stack.enter_context(Host(team, 2))
 
 
-class Stream:
-    def __init__(self, host, earlier=None, acknowledged=0, **options):
-        self.frames = queue.Queue()
-        host.callback(self.frames.put, None)
-        resume = earlier and {"session_id": earlier.connected.session_id, "password": earlier.connected.password}
-        connect = {"timeout_ms": 40_000, "credentials": host.credentials, "resume": resume, **options}
-        self.send(connect=connect, acknowledged=acknowledged)
-        call = session_pb2_grpc.SessionStub(host.channel).Open(iter(self.frames.get, None), timeout=2 * TIMEOUT)
-        self.connected = host.first_of(call).connected
-        self.call = call
-        self.replies = (message.reply for frame in call for message in frame.messages)
-
-    def send(self, **fields):
-        self.frames.put(session_pb2.ClientFrame(**fields))
-
+class Writer(Stream):
     def write(self, numbers):
         self.send(requests=[{"write_number": number, "set_data": {"path": NODE}} for number in numbers])
         return self.outcomes(numbers)
@@ -61,7 +47,7 @@ def test_a_zookeeper_clients_rejections_take_no_zxid_and_reads_keep_their_order(
 
 
 def test_a_resumed_session_gets_the_same_rejections_again(host):
-    stream = Stream(host)
+    stream = Writer(host)
     outcomes = stream.write(range(1, WRITES + 1))
     assert not all(outcomes)
 
@@ -70,16 +56,16 @@ def test_a_resumed_session_gets_the_same_rejections_again(host):
         return outcomes[-1]
 
     eventually(write_once)
-    resumed = Stream(host, stream)
+    resumed = Writer(host, stream)
     assert resumed.connected.last_applied_write == len(outcomes)
     assert resumed.outcomes(range(1, len(outcomes) + 1)) == outcomes
     assert host.kazoo.exists(NODE).version == sum(outcomes)
 
 
 def test_a_resumed_session_can_continue_after_rejections_that_the_log_has_not_seen(host):
-    stream = Stream(host)
+    stream = Writer(host)
     outcomes = stream.write(range(1, WRITES + 1))
-    resumed = Stream(host, stream, acknowledged=WRITES)
+    resumed = Writer(host, stream, acknowledged=WRITES)
 
     def write_once():
         outcomes.extend(resumed.write([len(outcomes) + 1]))
@@ -116,3 +102,34 @@ def test_values_that_are_outdated_by_the_time_of_the_receipt_are_not_sent(host):
         host.kazoo.set(NODE, value)
     stream.send(receipt=True)
     assert [message.event.value.data for message in next(stream.call).messages] == [b"", b"", values[-1]]
+
+
+def test_a_reply_overtakes_values_that_wait_for_a_receipt(host):
+    host.user.cluster.admin.run("team", "set", "shop", "--writes", "none")
+    stream = Stream(host, whole_values=True)
+    watch = {"id": 1, "path": NODE, "kind": "WATCH_KIND_RECURSIVE", "with_value": True}
+    stream.send(requests=[{"xid": 1, "add_watch": watch}])
+    next(stream.call)
+    count = 30
+    for number in range(count):
+        host.kazoo.create(f"{NODE}/{number}", bytes(100_000))
+    stream.send(requests=[{"xid": 2, "check_watch": {"path": NODE, "kind": watch["kind"]}}], heartbeat={"sequence": 1})
+    stream.send(requests=[{"xid": 3, "exists": {"path": NODE}}])
+    events, order = [], []
+    for frame in stream.call:
+        for message in frame.messages:
+            if message.HasField("event"):
+                events.append(message.event)
+            elif message.HasField("heartbeat"):
+                # A watch that resumed from there would miss nothing.
+                assert message.heartbeat.delivered_through.zxid <= events[-1].position.zxid
+            else:
+                order.append((message.reply.xid, len(events) == count))
+        if len(order) == 2:
+            break
+        if frame.needs_receipt:
+            # This is the link's delay.
+            time.sleep(0 if order else 0.3)
+            stream.send(receipt=True)
+    assert order == [(3, False), (2, True)]
+    assert [len(event.value.data) for event in events] == [100_000] * count

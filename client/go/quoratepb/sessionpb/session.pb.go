@@ -7,7 +7,8 @@
 // - Writes take effect in the order of their numbers, each exactly once. After losing its connection, the
 //   client resumes the session and resends the writes that have no reply yet, with the same numbers.
 // - A read sees the writes sent before it, and never an older state than the session has seen.
-// - An event arrives before any reply that reflects its change.
+// - An event arrives before any reply that reflects its change. With `whole_values`, replies overtake events that a slow
+//   link has held up.
 // - A watch can be registered again on a new connection with its last position. The member then replays the
 //   events that the client missed, or returns ERROR_KIND_WATCH_GAP.
 //
@@ -155,7 +156,7 @@ type ClientFrame struct {
 	Connect *Connect `protobuf:"bytes,1,opt,name=connect,proto3" json:"connect,omitempty"`
 	// The requests, in their order.
 	Requests []*Request `protobuf:"bytes,2,rep,name=requests,proto3" json:"requests,omitempty"`
-	// A heartbeat. Send one at least every third of the session timeout.
+	// A heartbeat. docs/reference/session-protocol.md says when to send one.
 	Heartbeat *Heartbeat `protobuf:"bytes,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	// The client has received the replies to all writes up to this number, so the cluster may discard them. 0
 	// means no change. When a session is resumed, the replies after the number in the first frame are resent.
@@ -936,7 +937,7 @@ type ServerFrame struct {
 	Messages []*ServerMessage `protobuf:"bytes,3,rep,name=messages,proto3" json:"messages,omitempty"`
 	// The claims whose state has changed.
 	Notices []*Notice `protobuf:"bytes,4,rep,name=notices,proto3" json:"notices,omitempty"`
-	// Only with `whole_values`: the member holds further messages back until it gets a `receipt`, for at most 5 s.
+	// Only with `whole_values`: respond with a `receipt`. The member limits the events that have none, for at most 5 s.
 	NeedsReceipt  bool `protobuf:"varint,5,opt,name=needs_receipt,json=needsReceipt,proto3" json:"needs_receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1396,8 +1397,8 @@ func (*Reply_Read) isReply_Outcome() {}
 
 func (*Reply_Error) isReply_Outcome() {}
 
-// Acknowledges a heartbeat: the leader received it and confirmed its quorum afterwards. The session is valid
-// for its full timeout, measured from when the client sent the heartbeat.
+// Acknowledges a heartbeat: the leader received it and confirmed its quorum afterwards. The session's validity
+// counts from when the client sent the heartbeat. Acknowledgements can arrive out of order.
 type HeartbeatAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sequence number of the acknowledged heartbeat.

@@ -7,7 +7,8 @@
 // - Writes take effect in the order of their numbers, each exactly once. After losing its connection, the
 //   client resumes the session and resends the writes that have no reply yet, with the same numbers.
 // - A read sees the writes sent before it, and never an older state than the session has seen.
-// - An event arrives before any reply that reflects its change.
+// - An event arrives before any reply that reflects its change. With `whole_values`, replies overtake events that a slow
+//   link has held up.
 // - A watch can be registered again on a new connection with its last position. The member then replays the
 //   events that the client missed, or returns ERROR_KIND_WATCH_GAP.
 //

@@ -7702,7 +7702,7 @@ pub struct ClientFrame {
     /// The requests, in their order.
     #[prost(message, repeated, tag = "2")]
     pub requests: ::prost::alloc::vec::Vec<Request>,
-    /// A heartbeat. Send one at least every third of the session timeout.
+    /// A heartbeat. docs/reference/session-protocol.md says when to send one.
     #[prost(message, optional, tag = "3")]
     pub heartbeat: ::core::option::Option<Heartbeat>,
     /// The client has received the replies to all writes up to this number, so the cluster may discard them. 0
@@ -7864,7 +7864,7 @@ pub struct ServerFrame {
     /// The claims whose state has changed.
     #[prost(message, repeated, tag = "4")]
     pub notices: ::prost::alloc::vec::Vec<Notice>,
-    /// Only with `whole_values`: the member holds further messages back until it gets a `receipt`, for at most 5 s.
+    /// Only with `whole_values`: respond with a `receipt`. The member limits the events that have none, for at most 5 s.
     #[prost(bool, tag = "5")]
     pub needs_receipt: bool,
     /// The handshake result. Set in the first frame of a stream, and in no other.
@@ -7977,8 +7977,8 @@ pub mod reply {
         Error(super::ErrorDetail),
     }
 }
-/// Acknowledges a heartbeat: the leader received it and confirmed its quorum afterwards. The session is valid
-/// for its full timeout, measured from when the client sent the heartbeat.
+/// Acknowledges a heartbeat: the leader received it and confirmed its quorum afterwards. The session's validity
+/// counts from when the client sent the heartbeat. Acknowledgements can arrive out of order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatAnswer {
     /// The sequence number of the acknowledged heartbeat.

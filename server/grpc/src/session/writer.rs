@@ -22,7 +22,7 @@ use super::whole_values::{WholeValues, lacks_value};
 use crate::large_responses::Reply;
 
 /// Maximum number of messages in one frame.
-const FRAME_MESSAGES: usize = 256;
+pub(super) const FRAME_MESSAGES: usize = 256;
 /// The field number of `ServerFrame.messages`.
 const MESSAGES_FIELD: u32 = 3;
 /// The field number of `ServerMessage.reply`.
@@ -34,14 +34,26 @@ const READ_FIELD: u32 = 5;
 pub(super) struct Writer {
     pub greeting: Option<v1::server_frame::Greeting>,
     pub outbox: OutboxReader,
-    /// Messages from the outbox that did not fit into the last frame.
-    pub unsent: Vec<Outgoing>,
     pub notices: Option<Notices>,
     pub whole_values: Option<WholeValues>,
     pub delivery: Histogram,
     pub responses: ResponseCounters,
     pub _reader: TaskGuard,
     pub _connection: ConnectionGuard,
+}
+
+/// The messages of one frame.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub messages: Vec<Outgoing>,
+    /// The values of the events that lack theirs, in order.
+    pub values: VecDeque<v1::EventValue>,
+}
+
+impl From<Vec<Outgoing>> for Batch {
+    fn from(messages: Vec<Outgoing>) -> Batch {
+        Batch { messages, values: VecDeque::new() }
+    }
 }
 
 impl Writer {
@@ -53,56 +65,42 @@ impl Writer {
                 ..Default::default()
             })));
         }
-        let mut taken = std::mem::take(&mut self.unsent);
-        if taken.is_empty() {
-            let messages = async {
-                OptionFuture::from(self.whole_values.as_mut().map(WholeValues::await_receipt)).await;
-                self.outbox.take(FRAME_MESSAGES).await
-            };
-            tokio::select! {
-                biased;
-                messages = messages => {
-                    taken = messages?;
-                    if taken.is_empty() {
-                        return Ok(None);
-                    }
-                }
-                Some(()) = OptionFuture::from(self.notices.as_ref().map(Notices::ready)) => {}
+        let next_batch = async {
+            if let Some(whole_values) = &mut self.whole_values {
+                return whole_values.take(&mut self.outbox).await;
             }
-        }
+            let messages = self.outbox.take(FRAME_MESSAGES).await?;
+            Ok((!messages.is_empty()).then(|| Batch::from(messages)))
+        };
+        let batch = tokio::select! {
+            biased;
+            batch = next_batch => match batch? {
+                Some(batch) => batch,
+                None => return Ok(None),
+            },
+            Some(()) = OptionFuture::from(self.notices.as_ref().map(Notices::ready)) => Batch::default(),
+        };
         let _timer = self.delivery.start_timer();
-        let backlog = self.outbox.backlog();
-        let values =
-            self.whole_values.as_mut().map(|values| values.read(&mut taken, &mut self.unsent, backlog));
-        taken.iter().for_each(|outgoing| self.responses.record(outgoing));
-        let notices = self.notices.iter().flat_map(Notices::take).map(notice_to_wire).collect();
-        // A wait amid a backlog would outdate its remaining values, so that a cache might never get a whole state.
-        let is_drained = taken.len() < FRAME_MESSAGES && self.unsent.is_empty();
-        let needs_receipt =
-            is_drained && self.whole_values.as_mut().is_some_and(WholeValues::request_receipt);
+        batch.messages.iter().for_each(|outgoing| self.responses.record(outgoing));
         let frame = v1::ServerFrame {
             greeting: None,
-            messages: Vec::with_capacity(taken.len()),
-            notices,
-            needs_receipt,
+            messages: Vec::with_capacity(batch.messages.len()),
+            notices: self.notices.iter().flat_map(Notices::take).map(notice_to_wire).collect(),
+            needs_receipt: self.whole_values.as_mut().is_some_and(|values| values.window.request_receipt()),
         };
-        Ok(Some(frame_of(taken, values.unwrap_or_default(), frame, backlog)))
+        Ok(Some(frame_of(batch, frame, self.outbox.backlog())))
     }
 }
 
-/// Adds the outgoing messages in `taken` to `frame`. The events that lack their values get `values`, in order.
+/// Adds the messages of `batch` to `frame`.
 ///
 /// If several sessions share a large read result, its bytes are not copied into the frame. Instead, the frame
 /// is returned as a list of encoded buffers, one of which is the shared result. The client decodes their
 /// concatenation as a single frame.
-fn frame_of(
-    taken: Vec<Outgoing>,
-    mut values: VecDeque<v1::EventValue>,
-    mut frame: v1::ServerFrame,
-    backlog: &Backlog,
-) -> Reply<v1::ServerFrame> {
+fn frame_of(batch: Batch, mut frame: v1::ServerFrame, backlog: &Backlog) -> Reply<v1::ServerFrame> {
+    let Batch { messages, mut values } = batch;
     let mut parts: Vec<Bytes> = Vec::new();
-    for outgoing in taken {
+    for outgoing in messages {
         frame.messages.push(match outgoing {
             Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
             Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),

@@ -382,6 +382,24 @@ impl OutboxReader {
         self.shared.try_take(max)
     }
 
+    /// Removes the queued messages that `is_wanted` selects, ahead of the others. It must select no event.
+    pub fn take_ahead(&mut self, is_wanted: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+        let mut queue = self.shared.queue.lock();
+        let entries = std::mem::take(&mut queue.entries);
+        queue.clear();
+        let mut taken = Vec::new();
+        for entry in entries {
+            match entry {
+                Entry::Message(message) if is_wanted(&message) => taken.push(message),
+                entry => queue.push(entry),
+            }
+        }
+        let own_bytes = queue.bytes - queue.shared_bytes;
+        queue.share.set(own_bytes);
+        self.shared.taken.notify_one();
+        taken
+    }
+
     /// Reports that the client is still reading from its socket, so that a slow client is not mistaken for a
     /// stalled one. Wakes the task that waits in [`Outbox::taken`].
     pub fn note_progress(&self) {
@@ -467,7 +485,7 @@ impl Shared {
 }
 
 /// Estimates a message's memory use in bytes.
-fn weight(message: &Outgoing) -> usize {
+pub fn weight(message: &Outgoing) -> usize {
     let contents = match message {
         Outgoing::Read { reply, .. } => reply.result.as_ref().map_or_else(weight_of_error, weight_of_read),
         Outgoing::Write { reply, .. } => reply.result.as_ref().map_or_else(weight_of_error, weight_of_write),
