@@ -19,7 +19,7 @@ use quorate_core::registry::Service;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
 use quorate_discovery::Directory;
-use quorate_discovery::directory::followers::Follower;
+use quorate_discovery::directory::followers::{Follower, differ_only_in_loads};
 use quorate_discovery::directory::readers::Readers;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
@@ -215,11 +215,49 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct Table {
     latest: BTreeMap<(ServiceName, ClientInfo), Weak<ServiceResources>>,
+    versions: BTreeMap<ServiceName, ServedVersion>,
     /// The table size at which the entries whose weak references have expired are next removed.
     sweep_at: usize,
 }
 
+/// The version of a service that streams use.
+#[derive(Clone, Debug)]
+struct ServedVersion {
+    served: Weak<Service>,
+    /// The latest version that is known to give the same resources.
+    equivalent: Weak<Service>,
+}
+
+impl Table {
+    fn sweep_if_due(&mut self) {
+        if self.latest.len() + self.versions.len() >= self.sweep_at {
+            self.latest.retain(|_, resources| resources.strong_count() > 0);
+            self.versions.retain(|_, version| version.served.strong_count() > 0);
+            self.sweep_at = 2 * (self.latest.len() + self.versions.len()) + 64;
+        }
+    }
+}
+
 impl Cache {
+    /// Returns the version that other streams use if only loads have changed since, and otherwise `current`. Loads wake
+    /// no stream, so streams that connect at different times would each keep a version of their own.
+    fn served_version(&self, current: Arc<Service>) -> Arc<Service> {
+        let equivalent = Arc::downgrade(&current);
+        let known = self.table.lock().versions.get(current.name()).cloned();
+        let reusable = known.and_then(|known| {
+            let served = known.served.upgrade()?;
+            (known.equivalent.ptr_eq(&equivalent) || differ_only_in_loads(&served, &current))
+                .then_some(served)
+        });
+        let served = reusable.unwrap_or(current);
+        let mut table = self.table.lock();
+        table.sweep_if_due();
+        table
+            .versions
+            .insert(served.name().clone(), ServedVersion { served: Arc::downgrade(&served), equivalent });
+        served
+    }
+
     /// Returns the shared resources of exactly this version of a service, if another client has them.
     fn find(&self, service: &Arc<Service>, client: &ClientInfo) -> Option<Arc<ServiceResources>> {
         let known = self.table.lock().latest.get(&(service.name().clone(), client.clone()))?.upgrade()?;
@@ -232,10 +270,7 @@ impl Cache {
     /// service, with nothing filtered out by one client's permissions.
     fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
         let mut table = self.table.lock();
-        if table.latest.len() >= table.sweep_at {
-            table.latest.retain(|_, resources| resources.strong_count() > 0);
-            table.sweep_at = 2 * table.latest.len() + 64;
-        }
+        table.sweep_if_due();
         let latest = table.latest.entry((view.service.name().clone(), view.client.clone())).or_default();
         let known = latest.upgrade().filter(|known| Arc::ptr_eq(&known.view.service, &view.service));
         let resources = known.unwrap_or_else(|| ServiceResources::new(view));
@@ -378,7 +413,7 @@ impl ClientCache {
     }
 
     fn load(&self, name: &ServiceName) -> Snapshot {
-        let service = self.directory.service(name);
+        let service = self.shared.served_version(self.directory.service(name));
         let is_policy_hidden =
             service.policy_entry().is_some() && !self.directory.may_read_policy(name, &self.identities);
         let may_list = service.version() > Zxid(0)

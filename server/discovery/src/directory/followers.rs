@@ -55,15 +55,17 @@ impl Change {
                 **entry == Entry { instance, changed: entry.changed, version: entry.version, ..**earlier }
             })
         };
-        // A delta does not cover the routes, the keys or the identity, and one version can span several writes.
-        let is_rest_equal = delta.removed.is_empty()
-            && delta.policy.is_none()
-            && old.routes() == new.routes()
-            && old.key_options() == new.key_options()
-            && old.identity() == new.identity();
+        // One version can span several writes.
+        let is_rest_equal =
+            delta.removed.is_empty() && delta.policy.is_none() && !new.has_other_changes_since(old);
         let has_only_reports = !delta.put.is_empty() && delta.put.iter().all(is_report);
         if is_rest_equal && has_only_reports { Change::Loads } else { Change::Other }
     }
+}
+
+/// Returns whether two versions of a service differ in nothing but reported loads.
+pub fn differ_only_in_loads(old: &Service, new: &Service) -> bool {
+    Change::between(old, new, &new.since(old)) == Change::Loads
 }
 
 #[derive(Debug, Default)]
