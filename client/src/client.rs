@@ -27,7 +27,7 @@ use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionState};
+use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionState, Succession};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -50,6 +50,7 @@ use crate::watch::WatchCall;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
+    pub(crate) succession: Arc<Succession>,
     pub(crate) chroot: Chroot,
     pub(crate) consistency: Consistency,
     pub(crate) own_instances: Arc<crate::registry::OwnInstances>,
@@ -272,8 +273,8 @@ impl Client {
         }
     }
 
-    /// Closes the session, which deletes its ephemeral nodes. Requests that were queued before still take
-    /// effect. All clones of this client are closed too.
+    /// Closes the latest session of this client and its clones, which deletes its ephemeral nodes. Requests that
+    /// were queued before still take effect. No clone opens another session.
     ///
     /// # Errors
     /// [`Error::SessionExpired`] if the session had already expired; [`Error::OutcomeUnknown`] if no member
@@ -283,8 +284,9 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
-        self.handle.shared.closing.get_or_init(|| ());
-        let receiver = self.handle.submit(JobKind::Close);
+        let latest = self.succession.close();
+        latest.shared.closing.get_or_init(|| ());
+        let receiver = latest.submit(JobKind::Close);
         Pending::new(receiver, |response| match response {
             Ok(_) | Err(Error::Closed) => Ok(()),
             Err(error) => Err(error),
@@ -324,17 +326,18 @@ impl Client {
     /// new session.
     ///
     /// A new session has the same options and credentials, and is shared by all clones of this client that
-    /// call this method. Ephemeral nodes, locks, registrations and watches ended with the old session: create
-    /// them again.
+    /// call this method. It lasts until the last of them is dropped. Ephemeral nodes, locks, registrations and
+    /// watches end with the old session: create them again.
     ///
     /// # Errors
     /// [`Error::Closed`] if this client was closed; otherwise same as
     /// [`ClientBuilder::connect`](crate::ClientBuilder::connect).
     ///
     /// # Cancel safety
-    /// If the future is dropped after the session was opened, that session expires after its timeout.
+    /// This method is cancel safe: the attempt goes on in the background.
     pub async fn ensure_session(&self) -> Result<Client> {
-        Ok(Client { handle: self.handle.ensure_session().await?, ..self.clone() })
+        let handle = self.succession.ensure(!self.own_instances.is_empty()).await?;
+        Ok(Client { handle, ..self.clone() })
     }
 
     /// Returns the error with which members have rejected the session's credential since it lost its connection.

@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_core::error::{Error as Rejection, ErrorKind};
+use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::session_client::SessionClient;
-use quorate_proto::v1::{ClientFrame, Connected, ServerFrame, server_frame};
+use quorate_proto::v1::{ClientFrame, Connected, HeartbeatRequest, Lease, ServerFrame, server_frame};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::codec::CompressionEncoding;
@@ -21,6 +22,8 @@ use crate::tls;
 
 /// How long a member may take to accept a session before another one is tried as well.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of renewals on other connections that are in flight.
+const RENEWALS_MAX: usize = 3;
 /// The capacity of the outbound frame queue. It is kept small so that, under load, requests wait in the
 /// session task, which batches them into one frame.
 const OUTBOUND_FRAMES_MAX: usize = 2;
@@ -49,6 +52,13 @@ pub(crate) struct Connection {
     pub(crate) connected: Connected,
     /// When the `Connect` message was sent. The session's first deadline is measured from this time.
     pub(crate) connect_sent_at: Instant,
+}
+
+/// A member that has responded to a renewal while the session's own member had not.
+pub(crate) struct Alternative {
+    pub(crate) member: failover::Connection,
+    /// When the renewal was sent, if it has succeeded.
+    pub(crate) renewed_at: Option<Instant>,
 }
 
 /// Why an attempt to open or resume a session has failed.
@@ -141,15 +151,45 @@ impl Connector {
         Ok(connection)
     }
 
-    /// Searches for a member to replace the `slow` one. It takes as long as that member's quorum round.
-    pub(crate) fn find_replacement(
+    /// Renews the session on a new connection, preferably to another member than the `slow` one. It keeps trying until a
+    /// member has confirmed the renewal, or has rejected it for good.
+    pub(crate) fn renew_elsewhere(
         &self,
         slow: &failover::Connection,
-        time_left: Duration,
-    ) -> BoxFuture<'static, Option<failover::Connection>> {
+        lease: Lease,
+        session_timeout: Duration,
+    ) -> BoxFuture<'static, Alternative> {
         let mut failover = self.failover();
         failover.abandon(slow);
-        Box::pin(async move { failover.search_and_sync(time_left).await.ok() })
+        Box::pin(async move {
+            let attempt = async || {
+                let member = failover.search(&[], session_timeout).await.ok()?;
+                let sent = Instant::now();
+                let request = HeartbeatRequest { lease: Some(lease.clone()) };
+                let response = RegistryClient::new(member.channel()).heartbeat(request).await;
+                let renewed_at = match response.map_err(|status| stream_error(&status)) {
+                    Ok(_) => Some(sent),
+                    // The session was renewed, but has no ephemeral node.
+                    Err(error) if error.kind == ErrorKind::NoNode => Some(sent),
+                    Err(error) if failover::is_transient(&error) => return None,
+                    Err(_) => None,
+                };
+                Some(Alternative { member, renewed_at })
+            };
+            // Behind one address, an attempt can reach the slow member again. So the next does not wait for it.
+            let mut attempts = FuturesUnordered::new();
+            let mut starts = tokio::time::interval(session_timeout / 10);
+            starts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(outcome) = attempts.next() => if let Some(alternative) = outcome {
+                        return alternative;
+                    },
+                    _ = starts.tick(), if attempts.len() < RENEWALS_MAX => attempts.push(attempt()),
+                }
+            }
+        })
     }
 
     /// Closes a failed connection. Its member is tried last from now on.

@@ -197,8 +197,9 @@ impl ClientBuilder {
         let connector =
             Connector::new(self.failover()?.shuffled().with_heartbeats(heartbeats), self.compression);
         let consistency = self.options.consistency;
-        let handle = session::open(self.options, connector).await?;
-        Ok(Client { handle: Arc::new(handle), chroot, consistency, own_instances: Arc::default() })
+        let handle = Arc::new(session::open(self.options.clone(), connector).await?);
+        let succession = Arc::new(session::Succession::new(self.options, handle.clone()));
+        Ok(Client { handle, succession, chroot, consistency, own_instances: Arc::default() })
     }
 
     /// Opens a plain gRPC channel to one member, preferring a member that can reach a quorum. Use it for the
@@ -211,7 +212,7 @@ impl ClientBuilder {
     /// Returns [`Error::Connect`] if no member responds in time.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn channel(&self) -> Result<tonic::transport::Channel> {
         match self.failover()?.shuffled().connection(self.options.connect_timeout).await {
             Ok(connection) => Ok(connection.into_reconnecting_channel()),

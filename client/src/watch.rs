@@ -217,6 +217,11 @@ pub struct OneShot {
 }
 
 impl OneShot {
+    /// Returns whether an event or an error has arrived.
+    pub(crate) fn has_fired(&self) -> bool {
+        !self.listener.queue.is_empty() || self.listener.shared.ended.get().is_some()
+    }
+
     /// Returns true if the watched node is known to be unchanged up to the end of transaction `zxid`. Sends no
     /// request.
     pub(crate) async fn is_unchanged_through(&self, zxid: Zxid) -> bool {

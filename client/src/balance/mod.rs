@@ -84,7 +84,7 @@ pub struct Key(pub bytes::Bytes);
 /// service. Also fails if the session has ended.
 ///
 /// # Cancel safety
-/// This method is cancel safe: dropping the future releases everything that it acquired.
+/// Dropping the future leaves nothing behind, but the next call starts over.
 pub async fn channel(client: &Client, service: &str) -> Result<Balanced> {
     Builder::new(client, service).connect().await
 }
@@ -181,7 +181,7 @@ impl Builder {
     /// Same as [`channel`]. Also fails with `BadArguments` if a TLS file is unusable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn connect(self) -> Result<Balanced> {
         let options = DialOptions {
             #[cfg(feature = "tls")]

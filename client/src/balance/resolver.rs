@@ -83,7 +83,7 @@ impl Resolver {
     /// Same as [`Resolver::pick`].
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn pick_waiting(
         &self,
         key: Option<&[u8]>,

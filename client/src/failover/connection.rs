@@ -183,7 +183,7 @@ impl Connection {
     /// Fails if the member cannot reach a quorum of the cluster, or if the connection breaks.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn sync(&self) -> Result<Zxid, Status> {
         let response = ZnodesClient::new(self.channel()).sync(v1::SyncRequest { path: "/".into() }).await?;
         Ok(Zxid(response.into_inner().zxid))
@@ -214,6 +214,18 @@ impl Connection {
             idle =
                 if self.traffic.received() - before >= PROGRESS_MIN { Duration::ZERO } else { idle + step };
         }
+    }
+
+    /// Returns the number of bytes that the connection has received.
+    pub(crate) fn received(&self) -> u64 {
+        self.traffic.received()
+    }
+
+    /// Returns whether the connection has transferred more than pings since it had `received` that many bytes.
+    pub(crate) fn has_progressed_since(&self, received: u64) -> bool {
+        let bytes = self.received() - received;
+        // During an upload, the member sends only small window updates.
+        bytes >= PROGRESS_MIN || bytes > 0 && self.traffic.upload_time() >= TICK
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -19,6 +19,7 @@
 //! ```
 //!
 //! - Endpoints are tried in order, 250 ms apart, or immediately after the previous one fails.
+//! - An endpoint that does not respond is dialled again, because it may be a proxy that has chosen a frozen member.
 //! - A sync request checks whether each member can reach a quorum. The first member that can is used until it
 //!   fails, and then moves to the end of the order.
 //! - If no member can reach a quorum, any member that responds is used, because some requests need no quorum.
@@ -49,6 +50,8 @@ use crate::tls::Tls;
 
 /// The delay before a connection attempt to the next endpoint starts in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
+/// The maximum number of further attempts beside slow ones in one search. Each waits [`STAGGER`] longer than the last.
+const REDIALS_MAX: usize = 4;
 /// How long the client searches for a member that can reach a quorum of the cluster. After this time, it uses
 /// any member that responds.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -93,23 +96,6 @@ enum Candidate {
     Current(Connection),
 }
 
-/// The member that a search has chosen.
-struct Found {
-    connection: Connection,
-    /// Whether it has yet to show if it reaches a quorum.
-    is_syncing: bool,
-}
-
-impl Found {
-    fn checked(connection: &Connection) -> Found {
-        Found { connection: connection.clone(), is_syncing: false }
-    }
-
-    fn syncing(connection: &Connection) -> Found {
-        Found { connection: connection.clone(), is_syncing: true }
-    }
-}
-
 impl Failover {
     pub(crate) fn new(endpoints: &[String], tls: &Tls, keep_alive_timeout: Duration) -> Result<Failover> {
         if endpoints.is_empty() {
@@ -144,7 +130,7 @@ impl Failover {
     /// Fails if no member responds within `timeout`, or if the TLS handshake fails with all members.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn connection(&mut self, timeout: Duration) -> Result<Connection, Unreachable> {
         self.connection_except(&[], timeout).await
     }
@@ -160,7 +146,7 @@ impl Failover {
     /// Connects once to every endpoint, and returns the connections of the members that respond.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn connect_all(&self) -> Vec<Connection> {
         let attempts = self.targets.iter().enumerate().map(|(index, target)| target.connect(index));
         join_all(attempts).await.into_iter().flatten().collect()
@@ -193,20 +179,6 @@ impl Failover {
         excluded: &[usize],
         timeout: Duration,
     ) -> Result<Connection, ConnectError> {
-        Ok(self.search_member(excluded, timeout).await?.connection)
-    }
-
-    /// Like [`Failover::search`], but returns only once the member has shown whether it reaches a quorum.
-    pub(crate) async fn search_and_sync(&self, timeout: Duration) -> Result<Connection, ConnectError> {
-        let Found { connection, is_syncing } = self.search_member(&[], timeout).await?;
-        if is_syncing {
-            // The caller's next request gets any error too.
-            let _ = connection.sync().await;
-        }
-        Ok(connection)
-    }
-
-    async fn search_member(&self, excluded: &[usize], timeout: Duration) -> Result<Found, ConnectError> {
         let order: Vec<usize> =
             self.order.iter().copied().filter(|index| !excluded.contains(index)).collect();
         let mut candidates: Vec<Candidate> = order.iter().map(|_| Candidate::Connecting).collect();
@@ -221,32 +193,48 @@ impl Failover {
                 (rank, connected.map_or_else(Candidate::Unreachable, Candidate::Syncing))
             }
         };
+        // The first attempt is still in flight, and reports a failure.
+        let redial = |rank: usize| {
+            connect(rank, Duration::ZERO).then(async |(rank, candidate)| match candidate {
+                Candidate::Unreachable(_) => std::future::pending().await,
+                connected => (rank, connected),
+            })
+        };
         let mut steps: FuturesUnordered<BoxFuture<'_, (usize, Candidate)>> = FuturesUnordered::new();
-        let (mut started, mut next_start) = (0, Instant::now());
+        let starts_max = if order.is_empty() { 0 } else { order.len() + REDIALS_MAX };
+        let mut started = 0;
+        let mut next_start = Instant::now();
         let deadline = next_start + timeout;
         let fallback_at = next_start + QUORUM_TIMEOUT.min(timeout / 2);
         let mut may_fall_back = false;
         loop {
-            if started < order.len() && next_start <= Instant::now() {
-                steps.push(connect(started, Duration::ZERO).boxed());
-                (started, next_start) = (started + 1, Instant::now() + STAGGER.min(timeout / 8));
+            if started < starts_max && next_start <= Instant::now() {
+                let rank = started % order.len();
+                if started < order.len() {
+                    steps.push(connect(rank, Duration::ZERO).boxed());
+                } else if matches!(candidates[rank], Candidate::Connecting) {
+                    steps.push(redial(rank).boxed());
+                }
+                started += 1;
+                let redials = started.saturating_sub(order.len()) as u32;
+                next_start = Instant::now() + STAGGER.min(timeout / 8) * (1 + redials);
             }
             tokio::select! {
                 biased;
                 Some((rank, candidate)) = steps.next() => {
                     match &candidate {
-                        Candidate::Current(connection) => return Ok(Found::checked(connection)),
-                        Candidate::Syncing(connection) if order.len() == 1 => return Ok(Found::syncing(connection)),
+                        Candidate::Current(connection) => return Ok(connection.clone()),
+                        Candidate::Syncing(connection) if order.len() == 1 => return Ok(connection.clone()),
                         Candidate::Syncing(connection) => steps.push(probe(rank, connection.clone()).boxed()),
-                        Candidate::Unreachable(_) => {
-                            steps.push(connect(rank, backoffs[rank].next_delay()).boxed());
-                            next_start = Instant::now();
-                        }
-                        Candidate::Stale(_) | Candidate::Connecting => next_start = Instant::now(),
+                        Candidate::Unreachable(_) => steps.push(connect(rank, backoffs[rank].next_delay()).boxed()),
+                        Candidate::Stale(_) | Candidate::Connecting => {}
+                    }
+                    if started < order.len() && !matches!(candidate, Candidate::Syncing(_)) {
+                        next_start = Instant::now();
                     }
                     candidates[rank] = candidate;
                 }
-                () = sleep_until(next_start), if started < order.len() => {}
+                () = sleep_until(next_start), if started < starts_max => {}
                 () = sleep_until(fallback_at), if !may_fall_back => may_fall_back = true,
                 () = sleep_until(deadline) => return Err(unreachable(&candidates)),
             }
@@ -269,20 +257,20 @@ impl Failover {
     ///
     /// The member that failed most recently is skipped while others are still connecting. Otherwise a nearby
     /// faulty member would always be chosen over a more distant healthy one.
-    fn fallback(&self, candidates: &[Candidate], is_due: bool) -> Option<Found> {
+    fn fallback(&self, candidates: &[Candidate], is_due: bool) -> Option<Connection> {
         let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
         let syncing = candidates.iter().filter_map(|candidate| match candidate {
-            Candidate::Syncing(connection) => Some(Found::syncing(connection)),
+            Candidate::Syncing(connection) => Some(connection),
             _ => None,
         });
         let stale = candidates.iter().filter_map(|candidate| match candidate {
-            Candidate::Stale(connection) => Some(Found::checked(connection)),
+            Candidate::Stale(connection) => Some(connection),
             _ => None,
         });
         if !is_due && (is_connecting || syncing.clone().next().is_some()) {
             return None;
         }
-        syncing.chain(stale).find(|found| !is_connecting || Some(found.connection.index) != self.last_failed)
+        syncing.chain(stale).find(|found| !is_connecting || Some(found.index) != self.last_failed).cloned()
     }
 }
 

@@ -5,8 +5,10 @@ use quorate_core::error::ErrorKind;
 use quorate_core::operations::request::Consistency;
 
 use super::contender::wait_for_event;
+use super::resumable::{Finished, Resumable};
 use crate::client::Client;
 use crate::error::{Result, if_exists};
+use crate::watch::OneShot;
 
 /// A barrier at a path.
 ///
@@ -25,12 +27,19 @@ use crate::error::{Result, if_exists};
 pub struct Barrier {
     client: Client,
     path: String,
+    opening: Resumable<Result<Opened>>,
+}
+
+/// The read that has shown that a barrier was open.
+struct Opened {
+    is_closed_again: bool,
+    changed: OneShot,
 }
 
 impl Barrier {
     /// Returns the barrier at `path`. It is open until [`Barrier::close`].
     pub fn new(client: &Client, path: impl Into<String>) -> Barrier {
-        Barrier { client: client.clone(), path: path.into() }
+        Barrier { client: client.clone(), path: path.into(), opening: Resumable::default() }
     }
 
     /// Closes the barrier, and returns whether it was open. It stays closed after the session ends.
@@ -71,15 +80,26 @@ impl Barrier {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the barrier's node.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// This method is cancel safe. If it was dropped, it can miss that the barrier was open for a moment.
     pub async fn wait(&self) -> Result<()> {
+        loop {
+            let Finished { output, was_resumed } = self.opening.run(|| self.clone().until_open()).await;
+            let opened = output?;
+            // What an earlier call has read counts only if it still holds.
+            if !was_resumed || !opened.is_closed_again && !opened.changed.has_fired() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn until_open(self) -> Result<Opened> {
         let mut consistency = Consistency::Linearizable;
         let mut closed_at = None;
         loop {
             let (stat, changed) = self.client.exists(&self.path).consistency(consistency).and_watch().await?;
             // Another node shows that the barrier was open in between.
             if stat.is_none_or(|stat| *closed_at.get_or_insert(stat.czxid) != stat.czxid) {
-                return Ok(());
+                return Ok(Opened { is_closed_again: stat.is_some(), changed });
             }
             wait_for_event(changed).await?;
             // Only the first read must be linearizable. The watch has reported every change since then, so

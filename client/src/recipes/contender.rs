@@ -10,6 +10,7 @@
 //!   is deleted, the contender is first, provided that its own node still exists;
 //! - dropping a contender, or the future that creates one, deletes its node.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,8 @@ use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_core::watches::change::EventKind;
 
 use super::nearest;
-use crate::calls::Created;
+use super::resumable::Resumable;
+use crate::calls::{Children, Created, ListCall};
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists, rejected};
 use crate::failover::Backoff;
@@ -44,6 +46,8 @@ pub(super) struct Contender {
     parent: String,
     created: Created,
     is_deleted: AtomicBool,
+    loss_watch: Resumable<Error>,
+    loss: OnceLock<Error>,
 }
 
 impl Contender {
@@ -68,7 +72,14 @@ impl Contender {
         let create = client.create(&join(parent, prefix), data).mode(CreateMode::EphemeralSequential);
         let created =
             PendingCreate { client: client.clone(), pending: Some(create.send()) }.await_created().await?;
-        Ok(Contender { client: client.clone(), parent: parent.into(), created, is_deleted: false.into() })
+        Ok(Contender {
+            client: client.clone(),
+            parent: parent.into(),
+            created,
+            is_deleted: false.into(),
+            loss_watch: Resumable::default(),
+            loss: OnceLock::new(),
+        })
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -233,35 +244,16 @@ impl Contender {
 
     /// Waits until this contender's node is deleted or the session ends, and returns the reason.
     pub(super) async fn lost(&self) -> Error {
-        let mut backoff = Backoff::default();
-        loop {
-            match self.wait_for_own_deletion().await {
-                Ok(()) => return lost(self.token()),
-                // After a move to a member where the team has no watch left, the holder polls instead.
-                Err(error) if error.kind() == ErrorKind::QuotaExceeded => {
-                    backoff.wait().await;
-                    let found = self.client.exists(self.path()).consistency(Consistency::Session).await;
-                    if found.is_ok_and(|stat| stat.is_none_or(|stat| stat.czxid != self.token())) {
-                        return lost(self.token());
-                    }
-                }
-                // The check failed, which does not mean that the node was deleted.
-                Err(error) if error.is_retryable() => backoff.wait().await,
-                Err(error) => return error,
-            }
+        if let Some(error) = self.loss.get() {
+            return error.clone();
         }
-    }
-
-    /// Waits until this contender's node is deleted. Compares the czxid, because a recreated parent may hold
-    /// another node with the same name.
-    async fn wait_for_own_deletion(&self) -> Result<()> {
-        loop {
-            let (stat, changed) = self.watched(self.name()).await?;
-            let is_own = stat.is_some_and(|stat| stat.czxid == self.token());
-            if !is_own || wait_for_event(changed).await?.as_ref().is_some_and(is_deletion) {
-                return Ok(());
-            }
+        let start = || wait_for_loss(self.client.clone(), self.path().to_owned(), self.token());
+        let error = self.loss_watch.run(start).await.output;
+        // A denial can pass, so the next call checks again.
+        if error.kind() != ErrorKind::NoAuth {
+            self.loss.get_or_init(|| error.clone());
         }
+        error
     }
 
     /// Sets the data of this contender's node, provided that it still exists.
@@ -321,6 +313,53 @@ impl Drop for PendingCreate {
                 client.queue_delete_own(&created.path, created.stat.czxid);
             }
         });
+    }
+}
+
+/// Waits until the node that was created at `token` is deleted or the session ends, and returns the reason.
+async fn wait_for_loss(client: Client, path: String, token: Zxid) -> Error {
+    // A recreated parent may hold another node with the same name.
+    let is_own = |stat: Option<Stat>| stat.is_some_and(|stat| stat.czxid == token);
+    let exists = || client.exists(&path).consistency(Consistency::Session);
+    let mut backoff = Backoff::default();
+    loop {
+        let is_deleted = match exists().and_watch().await {
+            Ok((stat, _)) if !is_own(stat) => Ok(true),
+            Ok((_, changed)) => {
+                wait_for_event(changed).await.map(|event| event.as_ref().is_some_and(is_deletion))
+            }
+            Err(error) => Err(error),
+        };
+        match is_deleted {
+            Ok(true) => return lost(token),
+            Ok(false) => {}
+            // After a move to a member where the team has no watch left, the holder polls instead.
+            Err(error) if error.kind() == ErrorKind::QuotaExceeded => {
+                backoff.wait().await;
+                if exists().await.is_ok_and(|stat| !is_own(stat)) {
+                    return lost(token);
+                }
+            }
+            // The check failed, which does not mean that the node was deleted.
+            Err(error) if error.is_retryable() => backoff.wait().await,
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Watches the children of the node at `path`, or else its creation. Returns `None` with the watch if it is missing.
+pub(super) async fn watch_children<'a>(
+    client: &'a Client,
+    path: &str,
+    list: impl Fn() -> ListCall<'a>,
+) -> Result<(Option<Children>, OneShot)> {
+    loop {
+        if let Some((children, changed)) = if_exists(list().and_watch().await)? {
+            return Ok((Some(children), changed));
+        }
+        if let (None, created) = client.exists(path).consistency(Consistency::Session).and_watch().await? {
+            return Ok((None, created));
+        }
     }
 }
 

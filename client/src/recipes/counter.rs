@@ -41,7 +41,7 @@ impl Counter {
     /// does not contain a number. Also fails if the session has ended.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn value(&self) -> Result<i64> {
         if_exists(self.client.get(&self.path).await)?.as_ref().map_or(Ok(0), parse)
     }

@@ -8,11 +8,11 @@ use quorate_core::operations::command::queue_number;
 use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
-use quorate_core::tree::znode::CreateMode;
 
 use super::MonitoredGuard;
-use super::contender::{Contender, require_stat, wait_for_event};
+use super::contender::{Contender, require_stat, wait_for_event, watch_children};
 use super::nearest::{AFTER_ALL, is_sdk_name};
+use super::resumable::Resumable;
 use crate::calls::lists;
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
@@ -49,7 +49,7 @@ pub struct Leader {
 }
 
 impl Election {
-    /// Returns the election at `path`. Its node is created on first use.
+    /// Returns the election at `path`. The first candidate creates its node.
     pub fn new(client: &Client, path: impl Into<String>) -> Election {
         Election { client: client.clone(), path: path.into() }
     }
@@ -88,7 +88,7 @@ impl Election {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the election's nodes.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         self.client.sync("/").await?;
         self.known_leader().await
@@ -100,12 +100,11 @@ impl Election {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the election's nodes.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn observe(&self) -> Result<LeaderObserver> {
-        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
         // This checks the permission, and brings the member up to date.
         self.client.exists(&self.path).await?;
-        Ok(LeaderObserver { election: self.clone(), last: None })
+        Ok(LeaderObserver { election: self.clone(), last: None, change: Resumable::default() })
     }
 
     /// Returns the first candidate, or all if other libraries take part, whose names do not sort by age.
@@ -122,18 +121,22 @@ impl Election {
     /// Returns a watch that fires when `leader` is no longer current. Candidates that come and go do not fire it.
     async fn watch(&self, leader: Option<&Leader>) -> Result<OneShot> {
         let Some(leader) = leader else {
-            loop {
-                let list = self.client.list(&self.path).limit(1).consistency(Consistency::Session);
-                if let Some((_, changed)) = if_exists(list.and_watch().await)? {
-                    return Ok(changed);
-                }
-                let exists = self.client.exists(&self.path).consistency(Consistency::Session);
-                if let (None, created) = exists.and_watch().await? {
-                    return Ok(created);
-                }
-            }
+            let list = || self.client.list(&self.path).limit(1).consistency(Consistency::Session);
+            return Ok(watch_children(&self.client, &self.path, list).await?.1);
         };
         Ok(self.client.exists(&leader.path).consistency(Consistency::Session).and_watch().await?.1)
+    }
+
+    /// Waits until the leader differs from the `last` that an observer has reported.
+    async fn next_leader(self, last: Option<Option<Leader>>) -> Result<Option<Leader>> {
+        loop {
+            let changed = self.watch(last.as_ref().and_then(Option::as_ref)).await?;
+            let leader = self.known_leader().await?;
+            if last.as_ref() != Some(&leader) {
+                return Ok(leader);
+            }
+            wait_for_event(changed).await?;
+        }
     }
 
     /// Returns the leader that this client's member knows.
@@ -155,6 +158,7 @@ impl Election {
 pub struct LeaderObserver {
     election: Election,
     last: Option<Option<Leader>>,
+    change: Resumable<Result<Option<Leader>>>,
 }
 
 impl LeaderObserver {
@@ -167,15 +171,10 @@ impl LeaderObserver {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Option<Leader>> {
-        loop {
-            let changed = self.election.watch(self.last.as_ref().and_then(Option::as_ref)).await?;
-            let leader = self.election.known_leader().await?;
-            if self.last.as_ref() != Some(&leader) {
-                self.last = Some(leader.clone());
-                return Ok(leader);
-            }
-            wait_for_event(changed).await?;
-        }
+        let start = || self.election.clone().next_leader(self.last.clone());
+        let leader = self.change.run(start).await.output?;
+        self.last = Some(leader.clone());
+        Ok(leader)
     }
 }
 

@@ -5,9 +5,9 @@ use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
-use quorate_core::tree::znode::CreateMode;
 
 use super::contender::{Contender, require_stat};
+use super::resumable::Resumable;
 use super::{MonitoredGuard, TreeCache};
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
@@ -44,7 +44,7 @@ pub struct Member {
 }
 
 impl Group {
-    /// Returns the group at `path`. Its node is created on first use.
+    /// Returns the group at `path`. The first member creates its node.
     pub fn new(client: &Client, path: impl Into<String>) -> Group {
         Group { client: client.clone(), path: path.into() }
     }
@@ -68,7 +68,7 @@ impl Group {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn members(&self) -> Result<Vec<Member>> {
         let list =
             self.client.list(&self.path).with_stat().with_data().consistency(Consistency::Linearizable).await;
@@ -87,12 +87,11 @@ impl Group {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn observe(&self) -> Result<GroupObserver> {
-        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
         // A cache would omit the members that this client may not read, instead of reporting the denial.
         self.members().await?;
-        Ok(GroupObserver { group: self.clone(), cache: None, last: None })
+        Ok(GroupObserver { group: self.clone(), loading: Resumable::default(), cache: None, last: None })
     }
 }
 
@@ -101,6 +100,7 @@ impl Group {
 pub struct GroupObserver {
     group: Group,
     /// Started by the first call, which therefore sees the client's earlier writes.
+    loading: Resumable<Result<TreeCache>>,
     cache: Option<TreeCache>,
     last: Option<Vec<Member>>,
 }
@@ -117,7 +117,11 @@ impl GroupObserver {
     pub async fn changed(&mut self) -> Result<Vec<Member>> {
         let cache = match &mut self.cache {
             Some(cache) => cache,
-            None => self.cache.insert(TreeCache::start(&self.group.client, &self.group.path).await?),
+            None => {
+                let group = self.group.clone();
+                let start = || async move { TreeCache::start(&group.client, group.path).await };
+                self.cache.insert(self.loading.run(start).await.output?)
+            }
         };
         loop {
             if let Some(error) = cache.error() {

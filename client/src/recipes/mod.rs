@@ -23,6 +23,7 @@ mod monitored;
 mod nearest;
 mod queue;
 mod read_write_lock;
+mod resumable;
 mod semaphore;
 mod tree_cache;
 mod turn;

@@ -9,8 +9,9 @@ use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::contender::wait_for_event;
+use super::contender::{wait_for_event, watch_children};
 use super::line::{Place, Recipe};
+use super::resumable::Resumable;
 use super::turn::Turn;
 use crate::client::Client;
 use crate::error::{Result, if_exists};
@@ -40,6 +41,8 @@ const LATE_ATTEMPTS_MAX: u32 = 100;
 pub struct Queue {
     client: Client,
     path: String,
+    /// The first item, and a watch on it once that was checked.
+    peeking: Resumable<Result<(Item, Option<OneShot>)>>,
 }
 
 /// An item of a [`Queue`].
@@ -55,9 +58,9 @@ pub struct Item {
 }
 
 impl Queue {
-    /// Returns the queue at `path`. Its node is created on first use.
+    /// Returns the queue at `path`. The first producer or consumer creates its node.
     pub fn new(client: &Client, path: impl Into<String>) -> Queue {
-        Queue { client: client.clone(), path: path.into() }
+        Queue { client: client.clone(), path: path.into(), peeking: Resumable::default() }
     }
 
     /// Adds an item at the end. It stays after the session ends.
@@ -86,7 +89,27 @@ impl Queue {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self) -> Result<Item> {
-        Ok(self.peek_until(None).await?.expect("only a deadline ends the wait without an item"))
+        let mut candidate = None;
+        loop {
+            let finished = self.peeking.run(|| self.clone().peek_at(candidate.take())).await;
+            let (item, deleted) = finished.output?;
+            // What an earlier call has read may have been removed since.
+            if !finished.was_resumed || deleted.is_some_and(|deleted| !deleted.has_fired()) {
+                return Ok(item);
+            }
+            candidate = Some(item);
+        }
+    }
+
+    /// Returns `candidate` with a watch on it if it still exists, and else waits for the first item.
+    async fn peek_at(self, candidate: Option<Item>) -> Result<(Item, Option<OneShot>)> {
+        if let Some(item) = candidate {
+            let (stat, changed) = self.client.exists(&item.path).and_watch().await?;
+            if stat.is_some_and(|stat| stat.czxid == item.token) {
+                return Ok((item, Some(changed)));
+            }
+        }
+        Ok((self.peek_until(None).await?.expect("only a deadline ends the wait without an item"), None))
     }
 
     /// Like [`Queue::peek`], but returns `None` if the queue is still empty, or unreachable, after `limit`.
@@ -116,7 +139,7 @@ impl Queue {
 
     async fn peek_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
         loop {
-            match self.next(deadline).await? {
+            match self.next(deadline, IfMissing::Wait).await? {
                 Next::Item(item) => return Ok(Some(item)),
                 Next::Missed if !has_passed(deadline) => {}
                 Next::Missed | Next::TimedOut => return Ok(None),
@@ -131,7 +154,7 @@ impl Queue {
         let mut bids = 4;
         let mut late_attempts = 0;
         while late_attempts < LATE_ATTEMPTS_MAX {
-            match self.next(deadline).await? {
+            match self.next(deadline, IfMissing::Create).await? {
                 Next::Item(item) => {
                     // A recreated queue reuses the names of its items.
                     let same_item = self.client.transaction().guard_created(&item.path, item.token);
@@ -203,9 +226,9 @@ impl Queue {
     }
 
     /// Returns the first item. If there is none, waits for one change of the queue.
-    async fn next(&self, deadline: Option<Instant>) -> Result<Next> {
+    async fn next(&self, deadline: Option<Instant>, if_missing: IfMissing) -> Result<Next> {
         let next = async {
-            let changed = match self.first(Consistency::Linearizable).await? {
+            let changed = match self.first(Consistency::Linearizable, if_missing).await? {
                 (Some(item), _) => return Ok(Next::Item(item)),
                 (None, changed) => changed,
             };
@@ -213,7 +236,7 @@ impl Queue {
                 return Ok(Next::TimedOut);
             }
             // The member that has reported the change also has it.
-            Ok(self.first(Consistency::Session).await?.0.map_or(Next::Missed, Next::Item))
+            Ok(self.first(Consistency::Session, if_missing).await?.0.map_or(Next::Missed, Next::Item))
         };
         // A read may outlast the deadline, so that a short one still finds an item. A reconnect may not.
         let suspended = async {
@@ -228,13 +251,25 @@ impl Queue {
     }
 
     /// Returns the first item that this client may read, and a watch on the queue.
-    async fn first(&self, consistency: Consistency) -> Result<(Option<Item>, OneShot)> {
+    async fn first(
+        &self,
+        consistency: Consistency,
+        if_missing: IfMissing,
+    ) -> Result<(Option<Item>, OneShot)> {
         let mut limit = 1u32;
         loop {
-            let list = self.client.list(&self.path).after(PREFIX).limit(limit).with_stat().with_data();
-            let Some((list, changed)) = if_exists(list.consistency(consistency).and_watch().await)? else {
-                self.client.ensure_path(&self.path).await?;
-                continue;
+            let list = || {
+                let page = self.client.list(&self.path).after(PREFIX).limit(limit);
+                page.with_stat().with_data().consistency(consistency)
+            };
+            let (list, changed) = watch_children(&self.client, &self.path, list).await?;
+            let list = match (list, if_missing) {
+                (Some(list), _) => list,
+                (None, IfMissing::Wait) => return Ok((None, changed)),
+                (None, IfMissing::Create) => {
+                    self.client.ensure_path(&self.path).await?;
+                    continue;
+                }
             };
             for child in list.children {
                 if !child.name.starts_with(PREFIX) {
@@ -250,6 +285,13 @@ impl Queue {
             limit = limit.saturating_mul(4);
         }
     }
+}
+
+/// What a call does if the queue's node does not exist. A client that only peeks may lack the right to create it.
+#[derive(Clone, Copy)]
+enum IfMissing {
+    Wait,
+    Create,
 }
 
 /// The outcome of one wait for an item.

@@ -45,7 +45,7 @@ impl Registry {
     /// Fails if no member responds.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn restore_grace(&self) -> Result<std::time::Duration> {
         Ok(std::time::Duration::from_millis(self.features().await?.restore_grace_ms.into()))
     }

@@ -125,7 +125,7 @@ impl Registry {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the service.
     ///
     /// # Cancel safety
-    /// This method is cancel safe.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn service(&self, service: &str) -> Result<Arc<Service>> {
         self.client.sync("/").await?;
         follower::read_once(self.client.clone(), self.name(service)?).await
@@ -137,7 +137,7 @@ impl Registry {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the service.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn follow(&self, service: &str) -> Result<ServiceFollower> {
         ServiceFollower::start(self.client.clone(), self.name(service)?).await
     }

@@ -24,6 +24,10 @@ impl OwnInstances {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
     /// Returns whether `entry` is another process's registration of an id that this client has registered. A
     /// persistent instance belongs to no session, so only its generation identifies the process.
     pub(super) fn is_replaced_by(&self, service: &ServiceName, entry: &Entry) -> bool {

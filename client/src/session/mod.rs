@@ -5,17 +5,18 @@
 //! - [`watches`]: the registered watches, and how far each has got in the event stream;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
 //! - [`events`]: publishes the changes of the session's state;
-//! - [`factory`]: opens a replacement session when this one has expired.
+//! - [`succession`]: owns a client's successive sessions.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! exits when the last reference to its [`Handle`] is dropped.
 
 mod events;
-mod factory;
 pub(crate) mod requests;
+mod succession;
 pub(crate) mod task;
 pub(crate) mod watches;
 
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
@@ -25,13 +26,16 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_proto::v1::Lease;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use crate::connector::Connector;
 use crate::credential::Credential;
 use crate::error::{Error, Result};
+use crate::failover::Failover;
 use crate::sync::locked;
 pub use events::SessionEvent;
-use factory::SessionFactory;
+pub(crate) use succession::Succession;
 pub(crate) use task::open;
 use watches::WatchSender;
 
@@ -132,7 +136,7 @@ pub(crate) enum Control {
 }
 
 /// Session properties that the task publishes to the handles.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct SharedState {
     pub(crate) session: AtomicU64,
     pub(crate) timeout_ms: AtomicU64,
@@ -140,6 +144,8 @@ pub(crate) struct SharedState {
     pub(crate) last_zxid: AtomicU64,
     watch_keys: AtomicU64,
     pub(crate) ended: OnceLock<Error>,
+    /// Names the session if it has ended for this client, but may still exist in the cluster.
+    unconfirmed: OnceLock<Lease>,
     /// Set while members reject the credential with which the session tries to reconnect.
     pub(crate) rejection: ArcSwapOption<Error>,
     /// Set before a close is sent, because the cluster frees the session's locks before it responds.
@@ -147,6 +153,14 @@ pub(crate) struct SharedState {
     pub(crate) lines: crate::recipes::Lines,
     /// The credentials that members have last accepted.
     credentials: Mutex<Vec<Credential>>,
+}
+
+/// Omits the session's password and credentials.
+impl fmt::Debug for SharedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("SharedState");
+        fields.field("session", &self.session).field("ended", &self.ended).finish_non_exhaustive()
+    }
 }
 
 impl SharedState {
@@ -164,7 +178,7 @@ pub(crate) struct Handle {
     events: broadcast::Receiver<SessionState>,
     pub(crate) deadline: watch::Receiver<Instant>,
     pub(crate) shared: Arc<SharedState>,
-    factory: SessionFactory,
+    connector: Connector,
     /// The runtime that the session task runs on.
     pub(crate) runtime: tokio::runtime::Handle,
 }
@@ -217,6 +231,22 @@ impl Handle {
     /// it recorded one.
     pub(crate) fn ended(&self) -> Error {
         self.shared.ended.get().cloned().unwrap_or(Error::Closed)
+    }
+
+    /// Returns a `Failover`, for calls that do not go through the session's stream.
+    pub(crate) fn failover(&self) -> Failover {
+        self.connector.failover()
+    }
+
+    /// Returns whether `error` says that members have had no capacity for a replacement session.
+    pub(crate) fn lacks_capacity(&self, error: &Error) -> bool {
+        matches!(error, Error::Connect(_))
+            && *locked(&self.connector.last_failure) == Some(crate::ErrorKind::Overloaded)
+    }
+
+    /// Returns the configured credentials, and those added to the session since.
+    pub(crate) fn credentials(&self) -> Vec<Credential> {
+        locked(&self.shared.credentials).clone()
     }
 
     pub(crate) fn next_watch_key(&self) -> u64 {

@@ -8,6 +8,10 @@
 //! - a write is resent only with its original number and only in its own session. When the session ends,
 //!   writes in flight fail with `OutcomeUnknown`;
 //! - events are delivered before any response that arrived after them.
+//!
+//! The task stays with its member while bytes arrive and the session is renewed. The socket checks the first. If a
+//! heartbeat's acknowledgement is overdue, the task renews the session on another connection, and moves there unless the
+//! acknowledgement only waits behind data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +33,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::events::Publisher;
-use super::factory::SessionFactory;
 use super::requests::{Entry, Purpose, Requests};
 use super::watches::Watches;
 use super::{
@@ -92,8 +95,8 @@ struct Task {
     heartbeat_sequence: u64,
     /// When the next heartbeat became due, if one is waiting to be sent.
     heartbeat_due: Option<Instant>,
-    /// When the last frame arrived on this connection, if any has.
-    last_received: Option<Instant>,
+    /// Whether a frame has arrived on this connection.
+    has_received: bool,
     acknowledged_sent: u64,
     /// Whether all client handles were dropped, so that no more requests can arrive.
     closing: bool,
@@ -118,11 +121,10 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
     let shared = Arc::new(SharedState::default());
     let (publisher, state, events) = Publisher::channel();
     let (deadlines, deadline) = watch::channel(std::time::Instant::now());
-    let factory = SessionFactory::new(options.clone(), connector.clone());
     let task = Task {
         timeout: options.session_timeout,
         options,
-        connector,
+        connector: connector.clone(),
         replacement: None,
         jobs: jobs_receiver,
         control: control_receiver,
@@ -142,14 +144,14 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         heartbeats: VecDeque::new(),
         heartbeat_sequence: 0,
         heartbeat_due: None,
-        last_received: None,
+        has_received: false,
         acknowledged_sent: 0,
         closing: false,
         is_expiry_confirmed: false,
     };
     task.start().await?;
     let runtime = tokio::runtime::Handle::current();
-    Ok(Handle { jobs, control, state, events, deadline, shared, factory, runtime })
+    Ok(Handle { jobs, control, state, events, deadline, shared, connector, runtime })
 }
 
 impl Task {
@@ -198,7 +200,7 @@ impl Task {
             // Close the old stream before opening a new one.
             self.connector.abandon(connection);
             self.state.publish(SessionState::Suspended);
-            if reason.kind == ErrorKind::SessionMoved || self.last_received.is_none() {
+            if reason.kind == ErrorKind::SessionMoved || !self.has_received {
                 // Either another connection took over the session (an abandoned attempt of this client, or
                 // another client with the session password), or members close streams immediately. Sleep to
                 // avoid a tight loop.
@@ -219,13 +221,15 @@ impl Task {
     async fn serve(&mut self, connection: &mut Connection) -> ConnectionEnd {
         let Connection { member, outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOB_BATCH_MAX);
-        let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 4));
+        let mut heartbeat = tokio::time::interval(self.heartbeat_interval());
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let deadline = tokio::time::sleep_until(self.deadline);
-        let heartbeat_timeout = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
-        tokio::pin!(deadline, heartbeat_timeout);
+        let overdue = tokio::time::sleep_until(self.renewal_overdue_at());
+        tokio::pin!(deadline, overdue);
         let mut search = None;
+        let mut received_at_renewal = member.received();
         loop {
+            let deadline_before = self.deadline;
             let has_capacity = self.requests.len() < self.options.outstanding_max;
             let cleanups_due = self.cleanups_due;
             let cleanup_timer = async move { tokio::time::sleep_until(cleanups_due).await };
@@ -248,19 +252,9 @@ impl Task {
                     Err(_) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the request stream to the member was closed")),
                 },
                 frame = inbound.message() => match frame {
-                    Ok(Some(frame)) => {
-                        let before = self.deadline;
-                        if let Err(end) = self.receive(frame) {
-                            return end;
-                        }
-                        if self.deadline != before {
-                            search = None;
-                            heartbeat_timeout.as_mut().reset(self.deadline - self.timeout / 3);
-                            if !self.is_abandoned() {
-                                deadline.as_mut().reset(self.deadline);
-                            }
-                        }
-                    }
+                    Ok(Some(frame)) => if let Err(end) = self.receive(frame) {
+                        return end;
+                    },
                     Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the session's stream")),
                     Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
@@ -270,18 +264,39 @@ impl Task {
                     let renewed = self.renewal.new_in_files(&self.options.credentials);
                     self.present(renewed);
                 }
-                () = &mut heartbeat_timeout, if search.is_none() => match self.heartbeat_timeout() {
-                    Some(until) => heartbeat_timeout.as_mut().reset(until),
-                    // If the whole cluster is slow, resuming the session elsewhere takes longer than the acknowledgement.
-                    // So this connection stays in use until a new one has been faster.
-                    None => search = Some(self.connector.find_replacement(member, self.timeout)),
-                },
-                Some(found) = OptionFuture::from(search.as_mut()) => {
-                    self.replacement = found;
-                    return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
+                () = &mut overdue, if search.is_none() => {
+                    self.schedule_heartbeat();
+                    // The member gets its full time for the heartbeat, even if a pause of this process has delayed that.
+                    let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due);
+                    let until = due.map(|due| due + self.acknowledgement_timeout());
+                    if let Some(until) = until.filter(|until| *until > Instant::now()) {
+                        overdue.as_mut().reset(until);
+                    } else {
+                        search = Some(self.connector.renew_elsewhere(member, self.lease(), self.timeout));
+                    }
+                }
+                Some(alternative) = OptionFuture::from(search.as_mut()) => {
+                    search = None;
+                    if let Some(sent) = alternative.renewed_at {
+                        self.set_deadline(self.deadline.max(sent + self.timeout));
+                    }
+                    // A new connection would start the transfer over, and might never complete it.
+                    let is_busy = member.has_progressed_since(received_at_renewal);
+                    if alternative.renewed_at.is_none() || !is_busy {
+                        self.replacement = Some(alternative.member);
+                        return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
+                    }
                 }
                 () = &mut deadline => {
                     return ConnectionEnd::Ended(if self.is_abandoned() { Error::Closed } else { Error::SessionExpired });
+                }
+            }
+            if self.deadline != deadline_before {
+                search = None;
+                received_at_renewal = member.received();
+                overdue.as_mut().reset(self.renewal_overdue_at());
+                if !self.is_abandoned() {
+                    deadline.as_mut().reset(self.deadline);
                 }
             }
         }
@@ -304,19 +319,22 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Returns the time until which to keep waiting for a heartbeat response, or `None` if the client must
-    /// look for another member now. This is called when only a third of the session timeout is left.
-    ///
-    /// A member that has sent nothing gets 1/6 of the session timeout to respond. A member that still sends
-    /// other responses gets 5/12, but no more, because only heartbeat responses keep the session alive. Both
-    /// periods start when this task scheduled the heartbeat, so that an earlier pause of this process is not
-    /// blamed on the member.
-    fn heartbeat_timeout(&mut self) -> Option<Instant> {
-        self.schedule_heartbeat();
-        let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;
-        let is_responsive = self.last_received.is_some_and(|last_received| last_received > due);
-        let until = due + if is_responsive { self.timeout * 5 / 12 } else { self.timeout / 6 };
-        (until > Instant::now()).then_some(until)
+    fn heartbeat_interval(&self) -> Duration {
+        self.options.heartbeat_interval.min(self.timeout / 4)
+    }
+
+    /// Returns how long a member may take to acknowledge a heartbeat. Over half of the session timeout is then left.
+    fn acknowledgement_timeout(&self) -> Duration {
+        self.timeout / 5
+    }
+
+    /// Returns when the next renewal is overdue.
+    fn renewal_overdue_at(&self) -> Instant {
+        self.deadline + self.heartbeat_interval() + self.acknowledgement_timeout() - self.timeout
+    }
+
+    fn lease(&self) -> v1::Lease {
+        v1::Lease { session_id: self.session.0, password: self.password.clone(), ..Default::default() }
     }
 
     /// Tries members until one resumes the session or the session's deadline passes.
@@ -408,7 +426,7 @@ impl Task {
         self.set_deadline(connection.connect_sent_at + self.timeout);
         self.heartbeats.clear();
         self.heartbeat_due = None;
-        self.last_received = None;
+        self.has_received = false;
         self.acknowledged_sent = self.requests.acknowledged();
         self.shared.set_credentials(&self.options.credentials);
         self.shared.session.store(connected.session_id, Ordering::Relaxed);
@@ -580,7 +598,7 @@ impl Task {
     }
 
     fn receive(&mut self, frame: v1::ServerFrame) -> Result<(), ConnectionEnd> {
-        self.last_received = Some(Instant::now());
+        self.has_received = true;
         for message in frame.messages {
             match message.message {
                 Some(Message::Reply(reply)) => self.reply(reply)?,
@@ -708,6 +726,9 @@ impl Task {
         tracing::info!(session = %self.session, %error, "session ended");
         let is_confirmed = self.is_expiry_confirmed || error == Error::Closed;
         let error = self.shared.ended.get_or_init(|| error).clone();
+        if !is_confirmed {
+            self.shared.unconfirmed.get_or_init(|| self.lease());
+        }
         self.jobs.close();
         for entry in self.requests.drain() {
             let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {

@@ -1,6 +1,7 @@
 //! Tests of the SDK against an in-process fake member with fault injection, and against a real cluster.
 
 mod balance;
+mod cancel_safety;
 mod failover;
 mod real_cluster;
 mod recipes;

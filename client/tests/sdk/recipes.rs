@@ -812,7 +812,7 @@ async fn only_the_node_that_a_lock_creates_for_itself_can_expire() -> Result<(),
     for path in ["/existing", "/locks/orders/1"] {
         Lock::new(&client, path).acquire().await?.release().await?;
     }
-    Election::new(&client, "/locks/election").observe().await?;
+    Election::new(&client, "/locks/election").campaign("").await?.resign().await?;
     let mut expirable = fake.member.expirable_nodes();
     expirable.sort();
     assert_eq!(expirable, ["/locks/election", "/locks/orders/1"]);

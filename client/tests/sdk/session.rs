@@ -367,10 +367,35 @@ async fn clones_share_one_replacement_session_with_all_credentials() {
         "the ephemeral node ended with the old session"
     );
     assert!(!format!("{one:?}").contains("secret"));
-    // Once all holders have dropped the replacement session, the next call opens another one.
+    // A handler that calls `ensure_session` for each request must not open a session each time.
     let second = one.session_id();
     drop((one, two));
-    assert_ne!(client.ensure_session().await.expect("open should succeed").session_id(), second);
+    assert_eq!(client.ensure_session().await.expect("the session should be alive").session_id(), second);
+}
+
+#[tokio::test]
+async fn concurrent_callers_share_one_attempt_to_open_a_session() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    fake.member.expire(client.session_id());
+    client.ended().await;
+    fake.member.faults.connect_delay_ms.store(100, Ordering::SeqCst);
+    let calls = futures_util::future::try_join_all((0..20).map(|_| client.ensure_session()));
+    calls.await.expect("open should succeed");
+    assert_eq!(fake.client().await.session_id().0, client.session_id().0 + 2);
+}
+
+#[tokio::test]
+async fn closing_an_expired_client_closes_its_clones() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    fake.member.expire(client.session_id());
+    client.ended().await;
+    let successor = client.ensure_session().await.expect("open should succeed");
+    client.clone().close().await.expect("close should succeed");
+    assert_eq!(successor.ended().await, Error::Closed);
+    assert_eq!(client.ensure_session().await.expect_err("the client was closed"), Error::Closed);
+    assert_eq!(fake.member.sessions(), 0);
 }
 
 #[tokio::test]

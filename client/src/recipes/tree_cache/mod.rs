@@ -90,7 +90,7 @@ impl TreeCache {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the subtree.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn start(client: &Client, path: impl Into<String>) -> Result<TreeCache> {
         TreeCache::open(client, path.into(), OnExpiry::Stop).await
     }
