@@ -6,7 +6,7 @@
 //! the session that holds the lock can expire.
 
 use std::future::Future;
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 
 use crate::failure::{Failure, Outcome};
 use crate::fence::{Fence, GRACE};
-use crate::job::{Job, Signals};
+use crate::job::{Job, Signal, Signals};
 use crate::output::{Format, Output};
 use crate::supervisor::Supervisor;
 
@@ -95,7 +95,7 @@ async fn supervise(
             () = due(&mut fence) => break Failure::unavailable(UNCONFIRMED),
             status = child.wait() => {
                 let status = status?;
-                job.ended(status);
+                let outcome = job.ended(status);
                 // A shell script that was interrupted by a signal may leave a subprocess running. Terminate
                 // the whole process group, so that nothing runs after the lock is released.
                 if (got_termination_signal || status.code().is_none()) && !job.is_gone() {
@@ -104,7 +104,7 @@ async fn supervise(
                 if let Some(fence) = fence {
                     fence.release();
                 }
-                return outcome(status);
+                return outcome;
             }
             signal = signals.next() => {
                 got_termination_signal |= signal.is_termination();
@@ -199,25 +199,19 @@ async fn wait_for_group(child: &mut Child, job: &Job) -> Outcome {
     Ok(())
 }
 
-/// Converts a command's exit status to the same exit code for this process.
-pub fn outcome(status: ExitStatus) -> Outcome {
-    if status.success() {
-        return Ok(());
-    }
-    if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
-        return Err(Failure::Silent(u8::try_from(128 + signal).unwrap_or(u8::MAX)));
-    }
-    Err(Failure::Silent(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
-}
-
 /// Waits for `work`, or cancels it when this process receives a termination signal.
 ///
 /// # Errors
-/// If a signal arrives first, fails without a message and with exit code 130, which shells use after Ctrl-C.
+/// If a signal arrives first, fails without a message and with exit code 130. After SIGINT, the process dies of that
+/// signal, which shells show as the same code.
 pub async fn unless_stopped<T>(work: impl Future<Output = T>) -> Outcome<T> {
+    let mut signals = Signals::new()?;
     tokio::select! {
         done = work => Ok(done),
-        stopped = stop_signal() => stopped.and(Err(Failure::Silent(130))),
+        signal = signals.next() => Err(match signal {
+            Signal::INTERRUPT => Failure::Signalled(signal),
+            _ => Failure::Silent(Signal::INTERRUPT.exit_code()),
+        }),
     }
 }
 

@@ -23,13 +23,16 @@ use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::process::Child;
 use tokio::signal::unix::{self, SignalKind};
 
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 
 /// A signal that this process has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signal(Kind);
 
 impl Signal {
+    /// The signal of Ctrl-C.
+    pub const INTERRUPT: Signal = Signal(Kind::INT);
+
     /// Returns the exit code by which shells report that this signal has ended a process.
     pub fn exit_code(self) -> u8 {
         128 + self.0.as_raw() as u8
@@ -137,6 +140,8 @@ pub struct Job {
     terminal: Option<Terminal>,
     /// Whether the command gets the terminal before it tries to use it.
     is_interactive: bool,
+    /// Whether this process has received SIGINT, and has passed it on.
+    is_interrupted: bool,
 }
 
 impl Job {
@@ -154,7 +159,7 @@ impl Job {
 
     fn new(child: &Child, is_interactive: bool) -> Option<Job> {
         let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
-        let mut job = Job { group, terminal: Terminal::of_stdin(), is_interactive };
+        let mut job = Job { group, terminal: Terminal::of_stdin(), is_interactive, is_interrupted: false };
         if is_interactive {
             job.lend_terminal();
         }
@@ -163,6 +168,7 @@ impl Job {
 
     /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
     pub fn handle_signal(&mut self, signal: Signal) {
+        self.is_interrupted |= signal == Signal::INTERRUPT;
         match signal.0 {
             Kind::HUP | Kind::INT | Kind::TERM => self.send(signal.0),
             // Ignore SIGTSTP in an orphaned process group, as the kernel does: no shell could resume it.
@@ -193,15 +199,26 @@ impl Job {
         self.send(Kind::KILL);
     }
 
-    /// Reclaims the terminal after the command has exited. If Ctrl-C killed the command, SIGINT is also
-    /// sent to this process's group, so that a calling script is interrupted too.
-    pub fn ended(&mut self, status: ExitStatus) {
-        let Some(terminal) = &mut self.terminal else { return };
-        let was_lent = terminal.is_lent;
-        terminal.take_back();
-        if was_lent && status.signal() == Some(Kind::INT.as_raw()) {
-            // This process handles SIGINT, so it survives the signal and exits normally.
+    /// Reclaims the terminal after the command has exited, and returns how this process should end.
+    ///
+    /// A shell stops its script only if it has received SIGINT itself, and its command has died of that signal.
+    pub fn ended(&mut self, status: ExitStatus) -> Outcome {
+        let had_terminal = self.terminal.as_ref().is_some_and(|terminal| terminal.is_lent);
+        if let Some(terminal) = &mut self.terminal {
+            terminal.take_back();
+        }
+        if had_terminal && status.signal() == Some(Kind::INT.as_raw()) {
+            // Only the command has received Ctrl-C. This process handles the signal, and so can still clean up.
             let _ = kill_process_group(getpgrp(), Kind::INT);
+            self.is_interrupted = true;
+        }
+        let code = status.code().or(status.signal().map(|signal| 128 + signal));
+        match code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1) {
+            0 => Ok(()),
+            code if self.is_interrupted && code == Signal::INTERRUPT.exit_code() => {
+                Err(Failure::Signalled(Signal::INTERRUPT))
+            }
+            code => Err(Failure::Silent(code)),
         }
     }
 

@@ -6,6 +6,7 @@
 //! - [`reporter`] shows the progress of long work, and [`outage`] its interruptions;
 //! - [`words`] splits a line as a shell does, and [`values`] parses what users type.
 
+mod binary;
 pub mod child;
 pub mod failure;
 pub mod fence;

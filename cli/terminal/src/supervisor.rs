@@ -25,6 +25,7 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
 
+use crate::binary::Binary;
 use crate::fence::GRACE;
 
 /// The command-line argument that makes `quorate` run as a supervisor process.
@@ -67,14 +68,16 @@ impl Supervisor {
     #[expect(unsafe_code)]
     pub(crate) fn attach(&mut self, command: &mut Command) -> io::Result<()> {
         let (mut pipe, reader) = (self.pipe.try_clone()?, self.reader.take());
+        let binary = Binary::of(command.as_std());
         let report = move || {
             let _keep_open = &reader;
             let mut line = Cursor::new([0; 32]);
             writeln!(line, "group {}", std::process::id())?;
-            pipe.write_all(&line.get_ref()[..line.position() as usize])
+            pipe.write_all(&line.get_ref()[..line.position() as usize])?;
+            binary.as_ref().map_or(Ok(()), |binary| Err(binary.execute()))
         };
         // SAFETY: the closure runs between fork and exec, where it must neither allocate nor take a lock. It formats
-        // into a buffer on the stack, and calls only getpid and write.
+        // into a buffer on the stack, and calls only getpid, write and execve.
         unsafe { command.pre_exec(report) };
         Ok(())
     }

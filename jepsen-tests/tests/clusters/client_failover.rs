@@ -1,6 +1,7 @@
 //! The CLI and the SDK survive frozen endpoints, outages and pauses.
 
 use std::fs::File;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -217,7 +218,7 @@ fn a_paused_registration_returns_unless_it_was_deregistered_or_its_id_is_taken()
             others
         );
         other.signal(Signal::INT);
-        assert_eq!(other.exit().await.code(), Some(130));
+        assert_eq!(other.exit().await.signal(), Some(Signal::INT.as_raw()));
         taken.prints("stderr", "registered again").await;
         Ok(())
     })

@@ -1,6 +1,7 @@
 """A child command uses its parent's cluster only as a default, and hides no signal from it."""
 
 import os
+import shlex
 import signal
 import subprocess
 
@@ -52,3 +53,42 @@ def test_a_command_ends_if_quorate_is_killed_as_it_starts(cluster, work, stack, 
         command = [*one_processor, *cluster.cli.command, *subcommand.format(index).split(), "--", "sh", "-c", script]
         stack.callback(subprocess.Popen(command, cwd=work).wait)
     eventually(lambda: len(list(work.glob("ended-*"))), count)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "lock /taken -- true",
+        "elect /taken -- true",
+        "service register waiting a --port 80",
+        "lock /free -- sh -c 'touch started; exec sleep 600'",
+        "service register running a --port 80 -- sh -c 'touch started; exec sleep 600'",
+    ],
+)
+def test_ctrl_c_stops_the_calling_script(cluster, work, stack, arguments):
+    keyboard, terminal = os.openpty()
+    stack.callback(os.close, keyboard)
+    stack.callback(os.close, terminal)
+    cluster.cli("put", "/taken/lock-0000000000", "")
+    script = f"{shlex.join(map(str, cluster.cli.command))} {arguments}\ntouch went-on"
+    shell = subprocess.Popen(["setsid", "--ctty", "bash", "-c", script], cwd=work, stdin=terminal, stdout=terminal)
+    stack.enter_context(shell)
+    stack.callback(shell.kill)
+    if "started" in arguments:
+        eventually((work / "started").exists)
+    elif "/taken" in arguments:
+        eventually(lambda: len(cluster.cli.run("ls", "/taken").split()), 2)
+    else:
+        assert b"registered" in os.read(keyboard, 100)
+    os.write(keyboard, b"\x03")
+    eventually(shell.poll, -signal.SIGINT)
+    assert not (work / "went-on").exists()
+
+
+@pytest.mark.parametrize(("content", "code"), [(b"\x7fELF" + bytes(60), 126), (b"exit 7\n", 7)])
+def test_a_file_that_the_kernel_rejects_ends_as_in_a_shell(cluster, work, content, code):
+    program = work / "program"
+    program.write_bytes(content)
+    program.chmod(0o755)
+    result = cluster.cli.attempt("lock", "/executed", "--", program)
+    assert (result.returncode, "Exec format error" in result.stderr) == (code, code == 126)

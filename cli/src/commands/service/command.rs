@@ -51,11 +51,7 @@ pub async fn run(
     let mut is_stopping = false;
     let outcome = loop {
         tokio::select! {
-            status = child.wait() => {
-                let status = status?;
-                job.ended(status);
-                break child::outcome(status);
-            }
+            status = child.wait() => break job.ended(status?),
             Err(failure) = &mut reporting => {
                 output.note("the instance cannot stay registered; terminating the command");
                 if child::terminate_group(&mut child, &job, &mut None).await.is_err() {
