@@ -49,7 +49,7 @@ pub struct Release {
 
 impl Release {
     /// All releases, oldest first.
-    pub const ALL: [Release; 8] = [
+    pub const ALL: [Release; 9] = [
         Release { version: "0.1.0", commit: "b77a135", cluster_version: 1 },
         Release { version: "0.2.0", commit: "1ebe57d", cluster_version: 2 },
         Release { version: "0.3.0", commit: "bee900d", cluster_version: 3 },
@@ -58,6 +58,7 @@ impl Release {
         Release { version: "0.6.0", commit: "f509ccd", cluster_version: 6 },
         Release { version: "0.7.0", commit: "2ac6d73", cluster_version: 7 },
         Release { version: "0.8.0", commit: "6e500a3", cluster_version: 7 },
+        Release { version: "0.9.0", commit: "827f49d", cluster_version: 8 },
     ];
 
     /// Returns the release with this version number, such as 0.1.0.

@@ -1,4 +1,4 @@
-//! Runs one lasting fault during one activity on a cluster, and measures what that costs their clients.
+//! Runs one lasting fault on a cluster, during one activity or under one standing condition, and measures what that costs their clients.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quorate::{Client, SessionState};
 use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::cluster::{Build, Cluster, NetworkConditions, Options, admin, disk};
 use crate::nemesis::disk_full::DISK_MB;
@@ -24,6 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The size of the data in MB. Over a slow or narrow link, its snapshot takes most of the window.
 const MEGABYTES: usize = 8;
 const NARROW_BITS_PER_SECOND: u64 = 2_000_000;
+/// For how long pauses recur before the fault, so that the members have measured them.
+const WARM_UP: Duration = Duration::from_secs(10);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+const SESSION_TIMEOUT_LONG: Duration = Duration::from_secs(40);
 const JOINING_MEMBER: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -34,6 +38,8 @@ pub(super) enum Fault {
     SlowLink,
     NarrowLink,
     OneWayLink,
+    /// Clients still reach the member, but its peers do not.
+    CutOff,
     Pause,
     Death,
     /// The member runs for about 50 ms between pauses of about a second.
@@ -58,11 +64,24 @@ pub(super) enum Activity {
     Restart,
 }
 
+/// What holds before the fault begins, and throughout it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Condition {
+    None,
+    StarvedVictim,
+    /// A follower other than the victim is starved.
+    StarvedPeer,
+    StarvedAll,
+    /// The clients' sessions last 40 s.
+    LongTtl,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cell {
     pub fault: Fault,
     pub victim: Victim,
     pub activity: Activity,
+    pub condition: Condition,
     pub voters: u64,
 }
 
@@ -72,6 +91,8 @@ pub(super) struct Costs {
     pub sessions_lost: usize,
     /// How long the activity took until its members served, if it ended within the window.
     catch_up: Option<f64>,
+    /// For how long a member that was cut off has reported that it is ready.
+    pub ready_while_cut_off: f64,
 }
 
 impl Cell {
@@ -79,7 +100,17 @@ impl Cell {
     /// depends on their number, because it adds a pause to each message.
     pub fn is_meaningful(self) -> bool {
         let is_usual = self.victim != Victim::All && self.voters == 3;
-        is_usual || self.fault == Fault::Starvation && self.activity == Activity::None
+        if self.condition == Condition::None {
+            return is_usual || self.fault == Fault::Starvation && self.activity == Activity::None;
+        }
+        // The pauses of a member that does not run would have no effect, or would end the fault.
+        let victim_runs = !matches!(self.fault, Fault::Pause | Fault::Death | Fault::Starvation);
+        let is_possible = victim_runs || self.condition != Condition::StarvedVictim;
+        // A condition takes the place of the activity.
+        is_possible
+            && self.activity == Activity::None
+            && self.victim != Victim::All
+            && (is_usual || self.fault == Fault::CutOff)
     }
 
     pub async fn run(self, build: Build) -> Result<Costs, Failure> {
@@ -88,7 +119,8 @@ impl Cell {
         options.disk_mb = (self.fault == Fault::FullDisk).then_some(DISK_MB);
         let mut cluster = Cluster::start(options.flag("--checkpoint-log-mb", 1)).await?;
         let endpoints = cluster.endpoints();
-        let connect = || Client::builder().endpoints(endpoints.clone()).connect();
+        let ttl = if self.condition == Condition::LongTtl { SESSION_TIMEOUT_LONG } else { SESSION_TIMEOUT };
+        let connect = || Client::builder().endpoints(endpoints.clone()).session_timeout(ttl).connect();
         let writer = connect().await?;
         for number in 0..MEGABYTES {
             writer.create(&format!("/{number}"), vec![0; 1_000_000]).await?;
@@ -109,28 +141,60 @@ impl Cell {
             cluster.add_slot(JOINING_MEMBER, true)?;
             cluster.install(JOINING_MEMBER, build);
         }
-        self.inject(&mut cluster, victim)?;
-        let starved = match self.victim {
-            _ if self.fault != Fault::Starvation => Vec::new(),
-            Victim::All => cluster.running(),
-            Victim::Leader | Victim::Follower => vec![victim],
-        };
-        let starved =
-            Vec::from_iter(starved.into_iter().filter_map(|id| Some((id, cluster.member(id).pid()?))));
-
-        let began = Instant::now();
+        let starved = self.starved(&cluster, leader, victim);
+        let warm_up = if self.condition == Condition::None { Duration::ZERO } else { WARM_UP };
+        let began = Instant::now() + warm_up;
         let end = began + WINDOW;
-        let activity = async {
-            let done = timeout_at(end, self.act(&mut cluster, victim, absent)).await;
-            matches!(done, Ok(Ok(()))).then(|| began.elapsed().as_secs_f64())
-        };
         let starvation = try_join_all(starved.into_iter().map(|(id, process)| starve(id, process, end)));
-        let (catch_up, without_commits, starvation) =
-            tokio::join!(activity, time_without_commits(&endpoints, self.write_timeout(), end), starvation);
-        starvation?;
-        let sessions_lost =
-            clients.iter().filter(|client| *client.state().borrow() == SessionState::Expired).count();
-        Ok(Costs { without_commits: without_commits.as_secs_f64(), sessions_lost, catch_up })
+        let victim_http = cluster.member(victim).http.clone();
+        let observation = async {
+            sleep_until(began).await;
+            self.inject(&mut cluster, victim)?;
+            let activity = async {
+                let done = timeout_at(end, self.act(&mut cluster, victim, absent)).await;
+                matches!(done, Ok(Ok(()))).then(|| began.elapsed().as_secs_f64())
+            };
+            let readiness = async {
+                if self.fault != Fault::CutOff {
+                    return 0.0;
+                }
+                let _ = timeout_at(end, until_not_ready(&victim_http)).await;
+                began.elapsed().as_secs_f64()
+            };
+            let (catch_up, without_commits, ready_while_cut_off) = tokio::join!(
+                activity,
+                time_without_commits(&endpoints, self.write_timeout(), end),
+                readiness
+            );
+            let is_lost = |client: &&Client| *client.state().borrow() == SessionState::Expired;
+            let sessions_lost = clients.iter().filter(is_lost).count();
+            Ok(Costs {
+                without_commits: without_commits.as_secs_f64(),
+                sessions_lost,
+                catch_up,
+                ready_while_cut_off,
+            })
+        };
+        let (costs, starvation) = tokio::join!(observation, starvation);
+        starvation.and(costs)
+    }
+
+    /// Returns the members that run only in bursts, each with its process id.
+    fn starved(self, cluster: &Cluster, leader: u64, victim: u64) -> Vec<(u64, u32)> {
+        let peer = cluster.running().into_iter().find(|id| ![leader, victim].contains(id));
+        let is_starved = |id: &u64| {
+            let is_victim = *id == victim || self.victim == Victim::All;
+            match (self.fault, self.condition) {
+                (Fault::Starvation, _) if is_victim => true,
+                (Fault::Pause | Fault::Death, _) if is_victim => false,
+                (_, Condition::StarvedVictim) => is_victim,
+                (_, Condition::StarvedPeer) => Some(*id) == peer,
+                (_, Condition::StarvedAll) => true,
+                (_, Condition::None | Condition::LongTtl) => false,
+            }
+        };
+        let members = cluster.running().into_iter().filter(is_starved);
+        members.filter_map(|id| Some((id, cluster.member(id).pid()?))).collect()
     }
 
     fn inject(self, cluster: &mut Cluster, victim: u64) -> Result<(), Failure> {
@@ -142,6 +206,7 @@ impl Cell {
                 cluster.limit_bandwidth(&[victim], NARROW_BITS_PER_SECOND)?
             }
             Fault::OneWayLink => cluster.firewall(victim)?,
+            Fault::CutOff => cluster.cut_off(victim)?,
             Fault::Pause => cluster.pause(victim)?,
             Fault::Death => cluster.power_off(victim)?,
             Fault::Starvation => {}
@@ -152,7 +217,8 @@ impl Cell {
     /// Returns the time after which a write counts as time without commits.
     fn write_timeout(self) -> Duration {
         // A write then waits out a pause of each member on its way.
-        if self.victim == Victim::All { 4 * WRITE_TIMEOUT } else { WRITE_TIMEOUT }
+        let needs_starved = matches!(self.condition, Condition::StarvedPeer | Condition::StarvedAll);
+        if self.victim == Victim::All || needs_starved { 4 * WRITE_TIMEOUT } else { WRITE_TIMEOUT }
     }
 
     async fn act(self, cluster: &mut Cluster, victim: u64, absent: u64) -> Result<(), Failure> {
@@ -197,6 +263,12 @@ async fn starve(member: u64, process: u32, end: Instant) -> Result<(), Failure> 
     Ok(())
 }
 
+async fn until_not_ready(http: &str) {
+    while !matches!(admin::http_get(http, "/readyz").await, Ok((503, _))) {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Writes through all members until `end`, and returns the time in which none committed.
 async fn time_without_commits(endpoints: &[String], limit: Duration, end: Instant) -> Duration {
     let write = async |endpoint: &String| {
@@ -221,13 +293,18 @@ async fn time_without_commits(endpoints: &[String], limit: Duration, end: Instan
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}, {:?} of {}, {:?}", self.fault, self.victim, self.voters, self.activity)
+        let Cell { fault, victim, activity, condition, voters } = self;
+        write!(f, "{fault:?}, {victim:?} of {voters}, {activity:?}, {condition:?}")
     }
 }
 
 impl fmt::Display for Costs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let catch_up = self.catch_up.map_or("-".into(), |seconds| format!("{seconds:.1}"));
-        write!(f, "{:.1} / {} / {catch_up}", self.without_commits, self.sessions_lost)
+        write!(
+            f,
+            "{:.1} / {} / {catch_up} / {:.1}",
+            self.without_commits, self.sessions_lost, self.ready_while_cut_off
+        )
     }
 }

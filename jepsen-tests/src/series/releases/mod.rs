@@ -1,4 +1,5 @@
-//! Compares this build with released binaries, on real processes: each lasting fault during each routine activity.
+//! Compares this build with released binaries, on real processes: each lasting fault during each routine activity,
+//! and under each standing condition.
 //!
 //! A rule that was added for one fault tends to fail when a second thing happens. The simulator's comparison cannot see
 //! that, because it only switches actions off.
@@ -10,13 +11,13 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 
-use self::cell::{Activity, Cell, Costs, Fault, Victim};
+use self::cell::{Activity, Cell, Condition, Costs, Fault, Victim};
 use crate::cluster::{Build, Release};
 use crate::parallel::{self, side_by_side};
 use crate::run_local;
 use crate::scenarios::Failure;
 
-/// A build may be without commits for this many seconds more than the best release.
+/// A build may be without commits, or ready while cut off, for this many seconds more than the best release.
 const BOUND: f64 = 3.0;
 /// A cell counts as worse only if it looks so this many times in a row.
 const ATTEMPTS: usize = 2;
@@ -25,7 +26,7 @@ const ATTEMPTS: usize = 2;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
     /// The build to test, followed by those to compare it with. Each is `current`, or a release's version.
-    #[arg(long, value_delimiter = ',', value_parser = parse_build, default_value = "current,0.8.0,0.7.0")]
+    #[arg(long, value_delimiter = ',', value_parser = parse_build, default_value = "current,0.9.0,0.8.0")]
     builds: Vec<Build>,
     /// The faults, comma-separated. Default: all.
     #[arg(long, value_delimiter = ',')]
@@ -36,6 +37,15 @@ pub struct Plan {
     /// The activities. Default: all.
     #[arg(long, value_delimiter = ',')]
     activities: Vec<Activity>,
+    /// The standing conditions. Default: all.
+    #[arg(long, value_delimiter = ',')]
+    conditions: Vec<Condition>,
+    /// Runs only this many of the cells, which the seed selects.
+    #[arg(long)]
+    sample: Option<usize>,
+    /// The seed of the sample.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
     /// Number of cells at a time. A cell runs its builds side by side.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -47,12 +57,19 @@ pub fn main(plan: &Plan) -> ExitCode {
     for &fault in or_all(&plan.faults) {
         for &victim in or_all(&plan.victims) {
             for &activity in or_all(&plan.activities) {
-                cells.extend([3, 5].map(|voters| Cell { fault, victim, activity, voters }));
+                for &condition in or_all(&plan.conditions) {
+                    cells.extend([3, 5].map(|voters| Cell { fault, victim, activity, condition, voters }));
+                }
             }
         }
     }
     cells.retain(|cell| cell.is_meaningful());
-    println!("For each build: seconds without commits / sessions lost / seconds to catch up");
+    if let Some(count) = plan.sample {
+        cells = fastrand::Rng::with_seed(plan.seed).choose_multiple(cells, count);
+    }
+    println!(
+        "For each build: seconds without commits / sessions lost / seconds to catch up / seconds ready while cut off"
+    );
     let failed = Mutex::new(0_usize);
     parallel::for_each(plan.jobs, cells.iter(), |cell| {
         if !passes(*cell, &plan.builds) {
@@ -77,7 +94,9 @@ fn passes(cell: Cell, builds: &[Build]) -> bool {
         };
         let own = &costs[0];
         let is_worse = costs.iter().any(|other| {
-            own.sessions_lost > other.sessions_lost || own.without_commits > other.without_commits + BOUND
+            own.sessions_lost > other.sessions_lost
+                || own.without_commits > other.without_commits + BOUND
+                || own.ready_while_cut_off > other.ready_while_cut_off + BOUND
         });
         let columns = Vec::from_iter(costs.iter().map(Costs::to_string));
         println!("{cell}: {}{}", columns.join(" | "), if is_worse { "  WORSE" } else { "" });
