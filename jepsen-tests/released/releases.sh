@@ -9,6 +9,7 @@ declare -A release_commits=(
   [0.6.0]=f509ccd
   [0.7.0]=2ac6d73
   [0.8.0]=6e500a3
+  [0.9.0]=827f49d
 )
 mapfile -t releases < <(printf '%s\n' "${!release_commits[@]}" | sort --version-sort)
 last_release=${releases[-1]}

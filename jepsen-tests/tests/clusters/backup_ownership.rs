@@ -167,7 +167,7 @@ fn the_clusters_record_of_a_backup_reveals_the_loss_of_its_newest_files() -> Res
 
 #[test]
 fn released_backups_verify_and_restore() -> Result<(), Failure> {
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"]
         .into_iter()
         .try_for_each(verify_and_restore)
 }
