@@ -5,6 +5,7 @@ import random
 import re
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -146,52 +147,49 @@ def test_a_killed_job_leaves_nothing_in_the_temporary_directory(cli, stack, work
 @pytest.mark.usefixtures("faulty_store")
 @pytest.mark.parametrize("fault", ["slow", "denied", "failing"])
 def test_no_change_is_missing_whichever_request_is_faulty(stack, work, fault):
-    """Runs a job for each kind of request. The variable SEED chooses their options, and the time of their restart."""
-    chance = random.Random(os.environ.get("SEED", "1") + fault)
-    cli = stack.enter_context(Cluster(1, "--checkpoint-seconds=8")).cli
-    kinds = ["list", "head-qsnap", "get-qsnap", "get-qlog", "delete-qsnap", "delete-qlog", "get-json"]
-    names = [f"{kind}-{fault}" for kind in kinds]
+    kinds = ["list", "head-qsnap", "get-qsnap", "get-qlog", "get-json", "delete-qsnap", "delete-qlog"]
+    # Each job has its own cluster, because any job's snapshots shorten the log.
+    clusters = {f"{kind}-{fault}": stack.enter_context(Cluster(1, "--checkpoint-seconds=10")) for kind in kinds}
+    with ThreadPoolExecutor(len(kinds)) as pool:
+        checks = [pool.submit(check_fault, cluster.cli, stack, work, name) for name, cluster in clusters.items()]
+    assert not {name: check.exception() for name, check in zip(clusters, checks, strict=True) if check.exception()}
 
-    def start(name):
-        prunes = name.startswith("delete") or chance.random() < 0.5
-        options = ["--snapshot-every=5s", "--keep=3s"] if prunes else []
-        return start_job(cli, stack, work / f"{name}.log", f"s3://backups/{name}", "--name", name, *options)
+
+def check_fault(cli, stack, work, name):
+    """Keeps a fault on while a job runs and restarts. The variable SEED chooses its options, and how it is stopped."""
+    chance = random.Random(os.environ.get("SEED", "1") + name)
+    log, location = work / f"{name}.log", f"s3://backups/{name}"
+    prunes = name.startswith("delete") or chance.random() < 0.5
+    options = ["--snapshot-every=10s", "--keep=5s"] if prunes else []
 
     def member():
+        write(cli)
         return cli("cluster", "status")["members"][0]
 
     def write_until_purged():
-        """Returns once the member has purged all that was written before."""
         # A checkpoint purges the log up to the previous one.
         for _ in range(2):
             applied = member()["applied_index"]
-            eventually(lambda applied=applied: write(cli) and member()["checkpoint_index"] > applied, interval=0.5)
+            eventually(lambda applied=applied: member()["checkpoint_index"] > applied, interval=1)
 
-    jobs = {name: start(name) for name in names}
-    eventually(lambda: all(reported(cli, name) for name in names))
-    for name in names:
-        (work / name).touch()
+    job = start_job(cli, stack, log, location, *options)
+    eventually(lambda: reported(cli))
+    (work / name).touch()
     write_until_purged()
-    # No job starts while it cannot read archive.json, which is the check against adding plaintext.
-    for name in chance.sample(names[:-1], len(names) - 1):
-        write(cli)
-        assert jobs[name].poll() is None, name
-        jobs[name].send_signal(chance.choice([signal.SIGKILL, signal.SIGTERM]))
-        jobs[name].wait(TIMEOUT)
-        jobs[name] = start(name)
+    assert job.poll() is None
+    # No job starts or stores while it cannot read archive.json, which is the check against adding plaintext.
+    if not name.startswith("get-json"):
+        job.send_signal(chance.choice([signal.SIGKILL, signal.SIGTERM]))
+        job.wait(TIMEOUT)
+        job = start_job(cli, stack, log, location, *options)
     write_until_purged()
-    for name in names:
-        (work / name).unlink()
+    (work / name).unlink()
     last_ms = cli("stat", "/written")["stat"]["mtime"]
-    write_until_purged()
-    for job in jobs.values():
-        job.terminate()
-    for name, job in jobs.items():
-        assert job.wait(TIMEOUT) == 0, name
-        assert "gap" not in (work / f"{name}.log").read_text(), name
-        verified = cli("backup", "verify", "--from", f"s3://backups/{name}", "--name", name)
-        assert verified["gaps"] == 0, name
-        assert verified["ranges"][0]["to_ms"] >= last_ms, name
+    eventually(lambda: write(cli) and cli("backup", "list", "--from", location)["ranges"][-1]["to_ms"] >= last_ms)
+    job.terminate()
+    assert job.wait(TIMEOUT) == 0
+    assert "gap" not in log.read_text()
+    assert cli("backup", "verify", "--from", location, "--name=main")["gaps"] == 0
 
 
 class Bucket:

@@ -58,11 +58,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the log is only buffered after an upload has failed, or a survey pauses after a request has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If the survey takes longer than this, the archiver starts to buffer the oldest entries that the member retains.
-const SURVEY_WAIT: Duration = Duration::from_secs(2);
+const SURVEY_WAIT: Duration = Duration::from_secs(1);
 /// If the survey takes longer than this, the archiver stores the log without it, and takes a snapshot.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a stopping job inspects the store. Its successor cannot read the log meanwhile.
-const LAST_INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+const LAST_INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between snapshots that replace lost files. The pause doubles while the store keeps losing files,
 /// so that the cluster is not kept busy with building snapshots.
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(3600);
@@ -291,7 +291,8 @@ impl<'a> Archiver<'a> {
         }
         // A job that runs every few minutes must not download a snapshot each time.
         if !self.options.once
-            && !self.is_snapshot_due()
+            && !self.needs_snapshot
+            && !self.snapshot.is_outdated(self.options.snapshot_every)
             && let Some(newest) = stored.into_iter().rfind(|file| file.object.is_snapshot())
         {
             self.inspector.verify(newest);
@@ -653,6 +654,10 @@ impl<'a> Archiver<'a> {
 
     fn is_snapshot_due(&self) -> bool {
         if self.survey.is_running() || Instant::now() < self.repair_at {
+            return false;
+        }
+        // A snapshot is a checkpoint, after which the member purges the oldest entries. Those must be read first.
+        if self.first_unsurveyed > 0 && self.next <= Some(self.target_index) {
             return false;
         }
         if self.options.once && self.snapshot.is_own {
