@@ -1,7 +1,7 @@
 //! The API of the Locks page: the holder and the waiters of each lock and election.
 
 use axum::Json;
-use quorate_coordination::locks::{Contender, Lock, LockPage};
+use quorate_coordination::lock_listing::{Contender, Lock, LockPage};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal};

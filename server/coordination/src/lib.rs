@@ -3,7 +3,7 @@
 //! - [`connection`]: opens and resumes sessions, and serves a session's requests in order;
 //! - [`write`](mod@write): turns a request into a command and tracks it until it has applied here;
 //! - [`read`]: waits until this member's state is fresh enough; [`view`]: local reads without a wait;
-//! - [`watcher`]: watches without a session; [`locks`]: lists locks and elections;
+//! - [`watcher`]: watches without a session; [`lock_listing`]: lists locks and elections;
 //! - [`serving`]: moves clients away from a stale member;
 //! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions;
 //! - `silences`: carries the timers of silent sessions from one leader to the next;
@@ -29,7 +29,7 @@ pub mod heartbeat;
 mod kv_sessions;
 mod leader;
 pub mod limits;
-pub mod locks;
+pub mod lock_listing;
 mod next_due;
 mod node_deadlines;
 mod node_expiry;

@@ -6,7 +6,7 @@
 //!   from [`restore_grace`] when instances may be missing after a restore.
 //! - `writer` commits the changes that [core plans](quorate_core::registry::plan), and retries them on conflicts.
 //! - [`registrar`] registers instances, and [`instances`] changes and removes them. `admission` validates for both.
-//! - [`leases`] holds locks, ephemeral nodes and shards, for unary calls and for the claims of sessions.
+//! - [`locks`] holds locks, ephemeral nodes and shards, for unary calls and for the claims of sessions.
 //! - [`policies`] writes traffic policies.
 //! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
@@ -18,8 +18,8 @@ pub mod checks;
 pub mod demand;
 pub mod directory;
 pub mod instances;
-pub mod leases;
 pub mod links;
+pub mod locks;
 pub mod policies;
 pub mod registrar;
 pub mod reports;
@@ -39,7 +39,7 @@ pub use self::links::Links;
 use self::checks::{Checks, Prober};
 use self::demand::Demand;
 use self::instances::Instances;
-use self::leases::{LockQueues, ShardMaps};
+use self::locks::{LockQueues, ShardMaps};
 use self::policies::Policies;
 use self::registrar::Registrar;
 use self::reports::Reports;

@@ -19,7 +19,7 @@ use quorate_core::registry::{Entry, Instance, Mode, ServiceName, registration};
 use quorate_runtime::rate_limit::{Rate, RateLimiter};
 
 use crate::admission::{check_acceptable, check_supported, wait_first_upgrade};
-use crate::leases::LeaseSessions;
+use crate::locks::LeaseSessions;
 use crate::resumption;
 pub use crate::resumption::Adjustments;
 use crate::writer::Writer;
@@ -50,7 +50,7 @@ pub enum Lifetime {
         /// The session's password.
         password: [u8; 16],
     },
-    /// The instance is tied to the session that has [claimed](crate::leases::claims) it. It continues an earlier
+    /// The instance is tied to the session that has [claimed](crate::locks::claims) it. It continues an earlier
     /// registration of the same generation, if there was one.
     Claimed {
         /// The session's id.

@@ -10,7 +10,7 @@ use quorate_admin::digests::{self, digest_bytes};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
 use quorate_coordination::limits::too_large;
-use quorate_coordination::locks::{Contender, ContenderDetails, Lock, LockPage};
+use quorate_coordination::lock_listing::{Contender, ContenderDetails, Lock, LockPage};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;

@@ -1,4 +1,4 @@
-//! Translates between the API's leases and those of [`quorate_discovery::leases`], and reads the holder of a lock.
+//! Translates between the API's leases and those of [`quorate_discovery::locks`], and reads the holder of a lock.
 
 use bytes::Bytes;
 use quorate_coordination::Coordinator;
@@ -8,7 +8,7 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
 use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
-use quorate_discovery::leases::{Granted, Lease, LeaseKey, NewLease};
+use quorate_discovery::locks::{Granted, Lease, LeaseKey, NewLease};
 use quorate_discovery::registrar::Adjustments;
 use quorate_proto::convert::bytes16;
 use quorate_proto::v1;

@@ -2,7 +2,7 @@
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_discovery::leases::{IfDeleted, Wait};
+use quorate_discovery::locks::{IfDeleted, Wait};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

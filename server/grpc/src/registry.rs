@@ -11,7 +11,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
 use quorate_discovery::checks::CheckResult;
-use quorate_discovery::leases::{Granted, Lease};
+use quorate_discovery::locks::{Granted, Lease};
 use quorate_discovery::policies::{Expected, PolicyParts};
 use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;

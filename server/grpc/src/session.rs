@@ -23,7 +23,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::ReadRequest;
-use quorate_discovery::leases::claims::Claims;
+use quorate_discovery::locks::claims::Claims;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16};

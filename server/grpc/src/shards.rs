@@ -8,7 +8,7 @@ use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::shards::planner::REVOCATION_TIMEOUT;
 use quorate_core::registry::shards::{SHARDS_MAX, ShardPlacement, check_count};
-use quorate_discovery::leases::{Renewal, RouteWatch, ShardGrant, ShardReport};
+use quorate_discovery::locks::{Renewal, RouteWatch, ShardGrant, ShardReport};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

@@ -1,4 +1,4 @@
-//! Translates between the API's claims and notices, and those of [`quorate_discovery::leases::claims`].
+//! Translates between the API's claims and notices, and those of [`quorate_discovery::locks::claims`].
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
 use quorate_core::registry::ServiceName;
-use quorate_discovery::leases::claims::{
+use quorate_discovery::locks::claims::{
     Claim, ClaimState, InstanceClaim, Intent, LockClaim, Node, Notice, Subject, Update,
 };
 use quorate_proto::v1;

@@ -11,7 +11,7 @@ use quorate_coordination::client_memory::Backlog;
 use quorate_coordination::connection::ConnectionGuard;
 use quorate_coordination::outbox::{Encoding, OutboxReader, Outgoing, SharedRead};
 use quorate_core::error::Error;
-use quorate_discovery::leases::claims::Notices;
+use quorate_discovery::locks::claims::Notices;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::convert::{reply_to_read, reply_to_write};
 use quorate_proto::v1;

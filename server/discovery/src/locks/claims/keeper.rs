@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Charge, Claim, ClaimState, Intent, Node, Notice, Stream, Subject, Update};
-use crate::leases::locks::deletion;
-use crate::leases::{Lease, ShardGrant};
+use crate::locks::contenders::deletion;
+use crate::locks::{Lease, ShardGrant};
 use crate::writer::Written;
 
 /// Keeps one claim, from its request to its last notice.

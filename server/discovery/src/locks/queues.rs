@@ -17,7 +17,7 @@ use quorate_core::state::{Caller, State};
 use quorate_core::tree::path::join;
 use quorate_runtime::weak_table::WeakTable;
 
-use super::locks::Contender;
+use super::contenders::Contender;
 
 /// How many places before its own a new waiter searches before it lists the whole queue.
 const NEIGHBOURS: u32 = 16;

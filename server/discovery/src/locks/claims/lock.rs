@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::keeper::{Keeper, deleted};
 use super::{ClaimState, Intent, LockClaim, Node, Notice};
-use crate::leases::RESTORED;
-use crate::leases::locks::Contender;
+use crate::locks::RESTORED;
+use crate::locks::contenders::Contender;
 
 impl Keeper {
     /// Returns when the contender must be deleted, with the reason unless the client has released it.

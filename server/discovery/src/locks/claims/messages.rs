@@ -9,7 +9,7 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
 use quorate_core::registry::{Instance, ServiceName};
 
-use crate::leases::{ShardGrant, ShardReport};
+use crate::locks::{ShardGrant, ShardReport};
 use crate::resumption::Adjustments;
 
 /// The estimated memory of a keeper, without its paths and identities.

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::keeper::Keeper;
 use super::{ClaimState, InstanceClaim, Intent, Node, Notice, Stream};
-use crate::leases::shards::ShardTaker;
-use crate::leases::{Changes, RESTORED, ShardGrant, ShardReport};
+use crate::locks::shards::ShardTaker;
+use crate::locks::{Changes, RESTORED, ShardGrant, ShardReport};
 use crate::registrar::{Inheritance, Lifetime, removed};
 use crate::resumption::claimed_marker_path;
 

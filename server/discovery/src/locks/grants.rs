@@ -16,7 +16,7 @@ use quorate_core::operations::command::{CloseReason, Create, Operation, RequestI
 use quorate_core::tree::znode::Stat;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::locks::{Contender, lost};
+use super::contenders::{Contender, lost};
 use super::{Changes, EVENTS_MAX, Lease, LeaseKey};
 use crate::Discovery;
 

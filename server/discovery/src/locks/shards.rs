@@ -20,7 +20,7 @@ use quorate_core::tree::znode::CreateMode;
 use quorate_state::sessions::outbox::Outgoing;
 
 use super::Lease;
-use super::locks::{deletion, exists};
+use super::contenders::{deletion, exists};
 
 /// What a caller says about its shards.
 #[derive(Clone, Debug)]

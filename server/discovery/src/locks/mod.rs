@@ -1,8 +1,10 @@
-//! Grants, renews and ends leases, for callers that have no session stream. A lease is a session that holds ephemeral
-//! nodes: registrations, places in the queues of locks, and claims on shards.
-//! [`claims`] takes the same steps for a session that has a stream.
+//! Grants locks and shards, and keeps ephemeral nodes and registrations for clients.
 //!
-//! A member keeps nothing between two calls, so a caller can send each to another member. A call can also run late,
+//! A lock is a queue of [`contenders`], and the first of them holds it. A client with a session stream sends [`claims`],
+//! and `claims/lock.rs` grants its lock. A caller without a stream has a *lease*: a session that its unary calls renew.
+//! [`grants`] gives it a new lease with its lock, and this file renews and ends leases.
+//!
+//! A member keeps nothing between two calls for a lease, so a caller can send each to another member. A call can also run late,
 //! beside a newer one. Invariants:
 //! - a response lists what the lease held at some time after the leader confirmed its renewal;
 //! - a node that is first in its queue may have been listed by any member. It is deleted only if the caller names
@@ -11,8 +13,8 @@
 //!   of earlier calls, so no queue is joined twice.
 
 pub mod claims;
+mod contenders;
 mod grants;
-mod locks;
 mod maps;
 mod queues;
 mod routes;
@@ -225,7 +227,7 @@ impl<'a> Lease<'a> {
             return Ok(ttl_ms);
         }
         if !path.starts_with(ROOT) && queue_number(last_name(path)).is_some() {
-            return Err(locks::lost());
+            return Err(contenders::lost());
         }
         // An expiry must not look like a deregistration. After an expiry, the caller registers again.
         let nodes = self.nodes();
