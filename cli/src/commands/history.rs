@@ -128,8 +128,7 @@ fn change(event: v1::WatchEvent, context: &Context, decoding: &Decoding) -> Chan
         event: name,
         path: context.api.chroot.to_client_path(event.path),
         zxid: zxid.0,
-        // The Stat of a deleted or imported node has the time of an earlier write.
-        time_ms: (stat.mzxid == zxid).then_some(stat.mtime.0),
+        time_ms: stat.time_of_change(zxid).map(|time| time.0),
         data: DataJson::new(data),
         data_not_kept: not_kept,
         decoded,

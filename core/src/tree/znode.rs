@@ -84,6 +84,14 @@ pub struct Stat {
     pub num_children: i32,
 }
 
+impl Stat {
+    /// Returns the time of the change at `zxid` that this Stat belongs to. A deleted or imported node has only the time
+    /// of an earlier write.
+    pub fn time_of_change(&self, zxid: Zxid) -> Option<Timestamp> {
+        (self.mzxid == zxid).then_some(self.mtime)
+    }
+}
+
 /// Returns the approximate memory that a member uses for the node at `path`, with `data_bytes` of data.
 pub fn memory_of(path: &str, data_bytes: u64) -> u64 {
     /// The node's 96 bytes of metadata, and its entries in the name index and among its parent's children.

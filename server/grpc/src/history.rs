@@ -12,14 +12,13 @@ const OLDEST_MAX: usize = 1000;
 pub(crate) fn response(state: &State, page: Page) -> v1::HistoryResponse {
     let floor = state.change_log_floor();
     let mut oldest = state.changes_since(floor).into_iter().flatten().take(OLDEST_MAX);
-    // The Stat of a deleted or imported node has the time of an earlier write.
-    let timed = oldest.find(|change| change.stat.mzxid == change.position.zxid);
+    let oldest_time = oldest.find_map(|change| change.stat.time_of_change(change.position.zxid));
     v1::HistoryResponse {
         changes: page.changes.into_iter().map(event).collect(),
         next: page.next.map(Into::into),
         has_denied: page.has_denied,
         retained_after: floor.zxid.0,
-        oldest_time_ms: timed.map(|change| change.stat.mtime.0),
+        oldest_time_ms: oldest_time.map(|time| time.0),
     }
 }
 

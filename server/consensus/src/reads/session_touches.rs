@@ -64,48 +64,40 @@ impl Touches {
                     tokio::time::timeout(timeout, self.touch_on_leader(&sessions, leader.0, None)).await;
                 touched.map_err(|_| unavailable("no quorum responded in time; retry"))?
             }
-            Some(leader) => match self.follower_quorum.vote_for_own_check(leader).await {
-                Some(vote) => self.forward_and_confirm(leader, vote, sessions, timeout).await,
-                None => self.forward(leader, sessions, timeout).await,
-            },
+            Some(leader) => self.forward(leader, sessions, timeout).await,
         }
     }
 
-    /// Sends heartbeats to the leader, which confirms its leadership.
+    /// Sends heartbeats to the leader. Its leadership is confirmed from here if that is faster, and otherwise by itself.
     async fn forward(
         &self,
         leader: MemberId,
         sessions: Vec<(SessionId, AttachEpoch)>,
         timeout: Duration,
     ) -> Result<TouchResponse, Error> {
-        let request = (PeerRequest::Touch(sessions), self.follower_quorum.completing_vote(leader).await);
-        match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
-            PeerResponse::Touch(touched) => Ok(touched),
-            other => Err(unavailable(format!("unexpected response {other:?}"))),
-        }
-    }
-
-    /// Sends heartbeats to the leader, and confirms its leadership from here.
-    async fn forward_and_confirm(
-        &self,
-        leader: MemberId,
-        vote: Vote,
-        sessions: Vec<(SessionId, AttachEpoch)>,
-        timeout: Duration,
-    ) -> Result<TouchResponse, Error> {
-        let confirmations = self.follower_quorum.ask_voters(leader, vote);
-        let request = (PeerRequest::Touch(sessions), (Some(vote), CheckedBy::Follower));
-        match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
+        let own_check = self.follower_quorum.vote_for_own_check(leader).await;
+        let confirmations = own_check.map(|vote| self.follower_quorum.ask_voters(leader, vote));
+        let touch = PeerRequest::Touch(sessions);
+        let response = match own_check {
+            Some(vote) => {
+                self.peers.call_extended(leader.0, &(touch, (Some(vote), CheckedBy::Follower)), timeout).await
+            }
+            None => {
+                let vote = self.follower_quorum.completing_vote(leader).await;
+                self.peers.call_extended(leader.0, &(touch, vote), timeout).await
+            }
+        };
+        match (response.map_err(unavailable)?.0, confirmations) {
+            // A leader before release 0.9.0 always checks by itself.
+            (PeerResponse::Touch(touched), _) => Ok(touched),
             // The leader's voters count, because this member may not have the latest membership yet.
-            PeerResponse::UnconfirmedTouch(touched, voters) => {
+            (PeerResponse::UnconfirmedTouch(touched, voters), Some(confirmations)) => {
                 let is_confirmed = confirmations.reach_quorum(&Voters(voters)).await;
                 is_confirmed
                     .then_some(touched)
                     .ok_or_else(|| unavailable("no quorum confirms the leader; retry"))
             }
-            // A leader before release 0.9.0 checks by itself.
-            PeerResponse::Touch(touched) => Ok(touched),
-            other => Err(unavailable(format!("unexpected response {other:?}"))),
+            (other, _) => Err(unavailable(format!("unexpected response {other:?}"))),
         }
     }
 
