@@ -1,12 +1,13 @@
 //! The file `<data-dir>/events`, with one event per line as JSON.
 //!
-//! No data depends on it. So it is not synced, unreadable lines are skipped, and a failed write stops nothing.
+//! No data depends on it. So appends are not synced, unreadable lines are skipped, and a failed write stops nothing.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_proto::v1;
+use quorate_storage::files::{DiskFiles, replace_whole};
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "events";
@@ -63,12 +64,8 @@ impl EventFile {
 
     /// Replaces all events.
     pub fn replace(&mut self, events: &[v1::ClusterEvent]) -> io::Result<()> {
-        let temporary = self.path.with_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&encode(events)?)?;
-        file.sync_data()?;
-        fs::rename(&temporary, &self.path)?;
-        self.file = Some(file);
+        replace_whole(&DiskFiles, &self.path, &encode(events)?)?;
+        self.file = Some(File::options().append(true).open(&self.path)?);
         Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Keeps a copy of the revocation lists in force, so that a restart with an older `tls_crl` loses nothing.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
 use quorate_ca::revocation::Revocations;
+use quorate_storage::files::{DiskFiles, replace_whole};
 
 use super::files::{TlsError, at};
 
@@ -30,17 +31,10 @@ impl RevocationRecord {
 
     /// Replaces the copy. Returns false if it is too early for that.
     pub(super) fn write(&self, revocations: &Revocations) -> Result<bool, TlsError> {
-        let replace = || {
-            let partial = self.path.with_extension("partial");
-            let mut file = std::fs::File::create(&partial)?;
-            file.write_all(&revocations.encode())?;
-            file.sync_all()?;
-            std::fs::rename(&partial, &self.path)
-        };
         if !self.after.exists() {
             return Ok(false);
         }
-        replace()
+        replace_whole(&DiskFiles, &self.path, &revocations.encode())
             .map(|()| true)
             .map_err(|error| at(&self.path, format!("cannot store the revocations: {error}")))
     }
