@@ -20,7 +20,6 @@ use quorate_dns as dns;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_grpc::{self as grpc, peer_port};
-use quorate_http as http;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
@@ -34,6 +33,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::config::Config;
 use crate::error::ServerError;
+use crate::http;
 use crate::listeners::Listeners;
 use crate::member::Platform;
 use crate::systemd;

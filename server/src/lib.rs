@@ -11,6 +11,7 @@ pub mod config;
 pub mod dev;
 pub mod error;
 mod frontends;
+mod http;
 pub mod in_place;
 mod keytab;
 mod listeners;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sd_notify::{NotifyState, notify};
 use tokio::time::sleep;
 
-use quorate_http::HttpFrontend;
+use crate::http::HttpFrontend;
 
 /// How often the status line is refreshed.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 16] = [
     "runtime",
     "state",
     "storage",
@@ -21,12 +21,11 @@ const LAYERS: [&str; 17] = [
     "xds",
     "zookeeper",
     "dns",
-    "http",
     "console",
     "consul",
 ];
 /// The layers that serve clients.
-const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
+const FRONTENDS: [&str; 7] = ["frontends", "grpc", "xds", "zookeeper", "dns", "console", "consul"];
 /// The crates that the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
 const CLIENT_LAYERS: [&str; 8] = [
     "tools/decode",

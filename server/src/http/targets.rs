@@ -14,7 +14,7 @@ use quorate_core::registry::{ParsedEntry, ServiceName};
 use quorate_discovery::Directory;
 use serde::{Deserialize, Serialize};
 
-use crate::HttpFrontend;
+use super::HttpFrontend;
 
 /// Query parameters that select instances and their port.
 #[derive(Debug, Default, Deserialize)]

@@ -10,7 +10,7 @@
 //! The port opens before the member has joined its cluster. A member that is waiting for its peers is healthy
 //! but not ready.
 
-pub mod targets;
+mod targets;
 
 use std::sync::{Arc, OnceLock};
 
