@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import queue
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -131,14 +130,14 @@ class Kubernetes(Origin):
 
     def prepare(self) -> None:
         self.own_id = "web-0"
-        self.slices = queue.Queue()
+        self.slice = None
+        self.changed = threading.Condition()
         metadata = {"name": self.name, "namespace": "default", "resourceVersion": "1"}
         self.service = {"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 80}]}}
         server = ThreadingHTTPServer(("127.0.0.1", 0), ApiServer)
         server.origin = self
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.stack.callback(server.shutdown)
-        self.stack.callback(self.slices.put, None)
         settings = {
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "test"}}],
@@ -165,7 +164,9 @@ class Kubernetes(Origin):
         metadata = {**self.service["metadata"], "labels": {"kubernetes.io/service-name": self.name}}
         endpoints = [{"addresses": ["127.0.0.1"], "zone": self.zone(), "targetRef": pod} for pod in pods]
         ports = [{"name": "http", "port": self.port}]
-        self.slices.put({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints})
+        with self.changed:
+            self.slice = {"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}
+            self.changed.notify_all()
 
 
 class ApiServer(BaseHTTPRequestHandler):
@@ -180,13 +181,16 @@ class ApiServer(BaseHTTPRequestHandler):
         else:
             self.send_response(200)
             self.end_headers()
-            self.stream(origin.slices if is_slices else queue.Queue())
+            with contextlib.suppress(ConnectionError):
+                self.watch(origin, is_slices)
 
-    def stream(self, slices: queue.Queue) -> None:
-        """Ends an idle watch as the API server does, after which the syncer starts another."""
-        with contextlib.suppress(queue.Empty, ConnectionError):
-            while changed := slices.get(timeout=5):
-                self.wfile.write(json.dumps({"type": "MODIFIED", "object": changed}).encode() + b"\n")
+    def watch(self, origin: Kubernetes, is_slices: bool) -> None:
+        """Sends the slice, and again after each change. An idle watch ends, and the syncer starts another."""
+        sent = None
+        with origin.changed:
+            while origin.changed.wait_for(lambda sent=sent: is_slices and origin.slice is not sent, timeout=5):
+                sent = origin.slice
+                self.wfile.write(json.dumps({"type": "MODIFIED", "object": sent}).encode() + b"\n")
 
     def respond(self, status: int, document: dict) -> None:
         self.send_response(status)
