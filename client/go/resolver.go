@@ -168,8 +168,12 @@ func (c *serviceChannel) Build(
 	}, conn.ReportError)
 	if standby := c.standby.Load(); standby != nil {
 		go func() {
-			// A member that is late may be frozen, and the call should not wait until that is certain.
-			if !c.client.State().Connected || async.Sleep(ctx, transport.ResponseDelayMax) {
+			// A late member may be frozen. The call does not wait until that is certain, unless it would only fail.
+			timeout := transport.ResponseDelayMax
+			if standby.IsEmpty() {
+				timeout = c.client.config.HealthTimeout
+			}
+			if !c.client.State().Connected || async.Sleep(ctx, timeout) {
 				update(standby, true)
 			}
 		}()

@@ -32,6 +32,9 @@ type Table struct {
 // service would go to the wrong instances.
 func (t *Table) IsComplete() bool { return t.Plan != nil && t.holders != nil }
 
+// IsEmpty reports whether the service has no instances.
+func (t *Table) IsEmpty() bool { return t.targets.count() == 0 }
+
 // Apply returns the table after some responses of Routing.Watch. It updates the rings once for all of them.
 func (t *Table) Apply(updates ...*pb.WatchRoutingResponse) *Table {
 	next := *t

@@ -165,6 +165,7 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 	if m.stream == detached {
 		return nil
 	}
+	// The member holds its next messages back for the receipt, so that must not wait in a frame with large writes.
 	if m.owesReceipt {
 		m.owesReceipt = false
 		return &sessionpb.ClientFrame{Receipt: true}

@@ -27,7 +27,10 @@ const (
 	memberConnectTimeout = time.Minute
 	// quickAttempts start in close succession, to find a live member behind a proxy before the session lapses. If all
 	// are slow, the cause is more likely an overload, to which further attempts would add.
-	quickAttempts = 6
+	quickAttempts           = 6
+	quickAttemptsPerTimeout = 4
+	// An attempt beside many older ones lasts this many times HealthTimeout.
+	shortAttemptTimeouts = 2
 	// A host name can have one address for each member, so a new channel must not always start with the same one.
 	shuffleAddresses = `{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}`
 )
@@ -89,7 +92,7 @@ func (d *memberDialer) search(ctx context.Context, left string, prove Proof, onF
 				continue
 			}
 			// The oldest attempts are the closest to success. The others end early, which limits their number.
-			timeout := 2 * d.config.HealthTimeout
+			timeout := shortAttemptTimeouts * d.config.HealthTimeout
 			if pending <= len(order) {
 				timeout = max(timeout, memberConnectTimeout)
 			}
@@ -126,7 +129,7 @@ func (d *memberDialer) shuffledEndpoints(left string) []string {
 // delayAfter returns how long an attempt runs before the next starts beside it.
 func (d *memberDialer) delayAfter(earlierAttempts int) time.Duration {
 	if earlierAttempts < quickAttempts {
-		return d.config.HealthTimeout / 4
+		return d.config.HealthTimeout / quickAttemptsPerTimeout
 	}
 	return d.config.HealthTimeout
 }

@@ -3,6 +3,7 @@ package quorate.client.internal.concurrent;
 import io.grpc.Deadline;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
+import java.util.List;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
@@ -55,11 +56,13 @@ public final class Callbacks implements Executor {
     this.usualWorkers = usualWorkers;
   }
 
-  /** Keeps the threads that report a loss and that retry, for a client that may later be unable to start any. */
+  /** Keeps a thread each for losses, for listeners and logs, and for retries, in case no other can be started later. */
   public static synchronized void reserveThreads() {
     Waits.schedule(Duration.ZERO, () -> {});
-    HOLDERS.threads.setCorePoolSize(1);
-    HOLDERS.threads.prestartCoreThread();
+    for (Callbacks kind : List.of(HOLDERS, LISTENERS)) {
+      kind.threads.setCorePoolSize(1);
+      kind.threads.prestartCoreThread();
+    }
     openClients++;
   }
 
@@ -67,6 +70,7 @@ public final class Callbacks implements Executor {
   public static synchronized void releaseThreads() {
     if (--openClients == 0) {
       HOLDERS.threads.setCorePoolSize(0);
+      LISTENERS.threads.setCorePoolSize(0);
     }
   }
 

@@ -127,7 +127,9 @@ public final class Resolver extends NameResolver {
     context.execute(() -> {
       if (feed != null) {
         feeds.unsubscribe(feed, onChange);
-        follow(false, feeds.refreshTimeout(true));
+        // A standby without instances would only fail the call.
+        Routes standby = lastRoutes.get();
+        follow(false, feeds.refreshTimeout(standby != null && !standby.callable().isEmpty()));
       }
     });
   }

@@ -102,7 +102,7 @@ public final class Session {
 
   /** Returns how long the application may take to stop, before the client releases what it has lost. */
   public Duration timeToStop() {
-    return ttl().dividedBy(10);
+    return state.margin();
   }
 
   /** Returns how long the session is certain to last. All holders learn of a lapse before it is renewed again. */

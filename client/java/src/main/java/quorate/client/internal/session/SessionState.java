@@ -95,6 +95,11 @@ final class SessionState {
     return current == null ? requestedTtl : Duration.ofMillis(current.getTtlMs());
   }
 
+  /** Returns the tenth of the TTL that lies between the end of the validity and the earliest expiry. */
+  Duration margin() {
+    return ttl().dividedBy(10);
+  }
+
   long remaining(long now) {
     return Math.max(0, validUntil - now);
   }
@@ -247,7 +252,10 @@ final class SessionState {
 
   /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */
   long extensionAt() {
-    return claims.hasSent() && !isCredentialRefused ? Math.max(heartbeatDueAt, extendedAt) + ttlNanos() / 10 : NEVER;
+    if (!claims.hasSent() || isCredentialRefused) {
+      return NEVER;
+    }
+    return Math.max(heartbeatDueAt, extendedAt) + margin().toNanos();
   }
 
   void onExtending(long now) {

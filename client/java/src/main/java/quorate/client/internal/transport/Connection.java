@@ -37,6 +37,7 @@ public final class Connection {
   /** A member serves 4,096 calls on a connection. Streams leave some to unary calls, and both leave some to upkeep. */
   private static final int STREAMS_MAX = 3584;
   private static final int CALLS_MAX = 3968;
+  private static final int SILENCES_PER_TTL = 5;
   private static final Duration SILENCE_MIN = Duration.ofSeconds(1);
   private static final Duration SILENCE_MAX = Duration.ofSeconds(2);
   private static final Set<MethodDescriptor<?, ?>> UPKEEP =
@@ -68,7 +69,7 @@ public final class Connection {
 
   /** Returns how long a member may be silent. A session must outlast that, an election and a new connection. */
   public static Duration timeoutFor(Duration ttl) {
-    return Duration.ofMillis(Math.max(SILENCE_MIN.toMillis(), Math.min(ttl.toMillis() / 5, SILENCE_MAX.toMillis())));
+    return Duration.ofMillis(Math.max(SILENCE_MIN.toMillis(), Math.min(ttl.toMillis() / SILENCES_PER_TTL, SILENCE_MAX.toMillis())));
   }
 
   public void start(Runnable onOpened, Consumer<QuorateException> onLost) {

@@ -18,6 +18,10 @@ public final class Retries {
     ESTABLISHED
   }
 
+  private static final long BACKOFF_MIN_MILLIS = 16;
+  /** The delays stay short, because a session may be running out. */
+  private static final int DOUBLINGS_MAX = 6;
+
   private Retries() {}
 
   /** Returns whether an error ends the work. Nothing else decides that, and the error's text plays no part. */
@@ -34,7 +38,7 @@ public final class Retries {
 
   /** Returns a delay of up to a second. The jitter keeps clients from returning together after an outage. */
   public static Duration backOff(int failures, Random random) {
-    long millis = 16L << Math.min(failures, 6);
+    long millis = BACKOFF_MIN_MILLIS << Math.min(failures, DOUBLINGS_MAX);
     return Duration.ofMillis(random.nextLong(millis / 2, millis));
   }
 

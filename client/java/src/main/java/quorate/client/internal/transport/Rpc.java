@@ -14,6 +14,9 @@ import quorate.client.internal.concurrent.Loop;
 
 /** One gRPC call, whose responses arrive on the {@link Loop}. Giving it up cancels it. */
 public final class Rpc<Q, R> extends Pending<R> {
+  /** One response can arrive while the listener handles another. Later ones must be {@linkplain #request requested}. */
+  private static final int STREAM_CREDIT = 2;
+
   private final Loop loop;
   private ClientCall<Q, R> call;
 
@@ -29,7 +32,7 @@ public final class Rpc<Q, R> extends Pending<R> {
     try {
       call = channel.newCall(method, options.withExecutor(loop));
       call.start(new Listener(onMessage), new Metadata());
-      call.request(onMessage == null ? Integer.MAX_VALUE : 2);
+      call.request(onMessage == null ? Integer.MAX_VALUE : STREAM_CREDIT);
       call.sendMessage(request);
       if (method.getType().clientSendsOneMessage()) {
         call.halfClose();
