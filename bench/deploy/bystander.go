@@ -8,8 +8,7 @@ import (
 )
 
 const (
-	// writeInterval is long because the writes count towards the members' CPU time. It is prime, so that the writes do
-	// not keep step with the deploy.
+	// writeInterval is long because the writes count towards the members' CPU time.
 	writeInterval = 73 * time.Millisecond
 	sessionTTL    = 10 * time.Second
 )
@@ -46,7 +45,7 @@ func (b *bystander) start(ctx context.Context) (stop func() *latencies) {
 	var mu sync.Mutex
 	var times []time.Duration
 	writes.Go(func() {
-		for i := 0; i == 0 || sleep(active, writeInterval); i++ {
+		for i := 0; i == 0 || sleep(active, around(writeInterval)); i++ {
 			start := time.Now()
 			writes.Go(func() {
 				b.run.retry(ctx, func() error { return b.clients[i%memberCount].write(ctx) })

@@ -156,7 +156,7 @@ func (d *deploy) replace(ctx context.Context, count int) map[int]time.Time {
 			d.retry(ctx, func() error { return writer.register(ctx, newest) })
 			d.retry(ctx, func() error { return writer.deregister(ctx, oldest) })
 		})
-		due = due.Add(time.Second / time.Duration(d.options.Rate))
+		due = due.Add(around(time.Second / time.Duration(d.options.Rate)))
 		sleep(ctx, time.Until(due))
 	}
 	writes.Wait()

@@ -17,21 +17,6 @@ import (
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
-// openLibraryClients returns clients of the Go library, spread over the members.
-func (r *run) openLibraryClients(ctx context.Context, count int) ([]*quorate.Client, error) {
-	var clients []*quorate.Client
-	for i := range count {
-		endpoint := r.cluster.members[i%memberCount].grpc.address()
-		client, err := quorate.New(ctx, quorate.Config{Endpoints: []string{endpoint}})
-		if err != nil {
-			closeLibraryClients(clients)
-			return nil, err
-		}
-		clients = append(clients, client)
-	}
-	return clients, nil
-}
-
 func closeLibraryClients(clients []*quorate.Client) {
 	// Without a cluster, each client takes a TTL to close.
 	var closing sync.WaitGroup

@@ -1,9 +1,8 @@
 // Deploy measures what it costs a registry to deploy a large service while many clients follow it. Start it with
 // run.sh. It needs Linux.
 //
-// Each workload gets a new cluster of three members on loopback. The workloads library, routing, watch, ring, xds,
-// consul, zookeeper and etcd are named after the followers' API, and deploy.go describes them. The workloads idle and
-// leases are in idle.go, and shards is in shards.go. A target skips the workloads whose API it lacks.
+// Each workload gets a new cluster of three members on loopback. The workloads are named after the followers' API, and
+// deploy.go describes them. A target skips the workloads whose API it lacks.
 //
 // The subcommands age, growth, soak and fleet measure old and large clusters. Each is in the file of its name.
 package main
@@ -14,6 +13,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"os/signal"
 	"slices"
@@ -67,16 +67,14 @@ type target struct {
 
 func parseTarget(argument string) (target, error) {
 	if name, program, ok := strings.Cut(argument, "="); ok {
-		workloads := []string{
-			"library", "routing", "watch", "ring", "xds", "consul", "zookeeper", "idle", "leases", "shards",
-		}
+		workloads := []string{"library", "routing", "watch", "ring", "xds", "consul", "zookeeper"}
 		return target{name, workloads, quorateProduct{program: program}}, nil
 	}
-	peers := map[string]product{"consul": consulProduct{}, "zookeeper": zookeeperProduct{}, "etcd": etcdProduct{}}
+	peers := map[string]product{"zookeeper": zookeeperProduct{}, "etcd": etcdProduct{}}
 	if peer, ok := peers[argument]; ok {
 		return target{argument, []string{argument}, peer}, nil
 	}
-	return target{}, fmt.Errorf("unknown target %q; use NAME=PATH, consul, zookeeper or etcd", argument)
+	return target{}, fmt.Errorf("unknown target %q; use NAME=PATH, zookeeper or etcd", argument)
 }
 
 func runAll(ctx context.Context, options options, arguments []string, report *report) error {
@@ -90,9 +88,8 @@ func runAll(ctx context.Context, options options, arguments []string, report *re
 			if !slices.Contains(target.workloads, workload) {
 				continue
 			}
-			for _, result := range options.sizes(workload) {
-				result.Target = target.name
-				result.Workload = workload
+			for _, followers := range options.Followers {
+				result := result{Target: target.name, Workload: workload, Followers: followers}
 				runs = append(runs, &run{options: options, testbed: &testbed{product: target.product}, result: result})
 			}
 		}
@@ -122,6 +119,9 @@ func runAll(ctx context.Context, options options, arguments []string, report *re
 	}
 	return failures
 }
+
+// around returns a random interval with this mean. A fixed one can lock on to a server's own timer.
+func around(mean time.Duration) time.Duration { return mean/2 + rand.N(mean) }
 
 // sleep waits for the duration, and reports whether ctx has outlasted it.
 func sleep(ctx context.Context, duration time.Duration) bool {

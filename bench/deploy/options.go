@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-const allWorkloads = "library,routing,watch,ring,xds,consul,zookeeper,etcd,idle,leases,shards"
+const allWorkloads = "library,routing,watch,ring,xds,consul,zookeeper,etcd"
 
 // instanceSecondsMin is how long an instance of a deploy must last.
 const instanceSecondsMin = 10
@@ -20,27 +20,22 @@ const spareDescriptors = 256
 
 // options holds the flags.
 type options struct {
-	Workloads    []string    `json:"workloads"`
-	Followers    []int       `json:"followers"`
-	Samples      int         `json:"samples"`
-	Instances    int         `json:"instances"`
-	Rate         int         `json:"rate"`
-	Seconds      int         `json:"seconds"`
-	WarmUp       int         `json:"warm_up_seconds"`
-	Timeout      int         `json:"timeout_seconds"`
-	Leases       int         `json:"leases"`
-	LeaseClients int         `json:"lease_clients"`
-	Fleets       []fleetSize `json:"fleets"`
-	Joins        int         `json:"joins"`
-	ConsulMode   string      `json:"consul_mode"`
-	Age          bool        `json:"age"`
-	Perf         string      `json:"perf,omitempty"`
-	Output       string      `json:"-"`
+	Workloads  []string `json:"workloads"`
+	Followers  []int    `json:"followers"`
+	Samples    int      `json:"samples"`
+	Instances  int      `json:"instances"`
+	Rate       int      `json:"rate"`
+	Seconds    int      `json:"seconds"`
+	WarmUp     int      `json:"warm_up_seconds"`
+	Timeout    int      `json:"timeout_seconds"`
+	ConsulMode string   `json:"consul_mode"`
+	Age        bool     `json:"age"`
+	Output     string   `json:"-"`
 }
 
 func parseOptions() (options, error) {
 	var o options
-	workloads := flag.String("workloads", allWorkloads, "comma-separated APIs of the followers, and other workloads")
+	workloads := flag.String("workloads", allWorkloads, "comma-separated APIs of the followers")
 	followers := flag.String("followers", "100,1000", "comma-separated numbers of followers; 0 gives a baseline")
 	flag.IntVar(&o.Samples, "samples", 50, "followers that measure staleness")
 	flag.IntVar(&o.Instances, "instances", 2000, "instances of the service")
@@ -48,13 +43,8 @@ func parseOptions() (options, error) {
 	flag.IntVar(&o.Seconds, "seconds", 20, "seconds to measure")
 	flag.IntVar(&o.WarmUp, "warm-up", 5, "seconds to run before measuring")
 	flag.IntVar(&o.Timeout, "timeout", 300, "further seconds after which a workload fails")
-	flag.IntVar(&o.Leases, "leases", 1000, "idle leases")
-	flag.IntVar(&o.LeaseClients, "lease-clients", 30, "clients that share the idle leases")
-	fleets := flag.String("shards", "64/5,4096/100", "comma-separated sizes of the sharded service, as SHARDS/INSTANCES")
-	flag.IntVar(&o.Joins, "joins", 3, "instances that join the sharded service")
 	flag.StringVar(&o.ConsulMode, "consul-mode", "default", "mode of blocking queries: default, stale or consistent")
 	flag.BoolVar(&o.Age, "age", true, "age each cluster of Quorate first; -age=false measures a new one")
-	flag.StringVar(&o.Perf, "perf", "", "record the members with perf, into this `directory`")
 	flag.StringVar(&o.Output, "output", resultPath("results.json"), "JSON `file`")
 	flag.Parse()
 
@@ -65,14 +55,6 @@ func parseOptions() (options, error) {
 			return o, fmt.Errorf("-followers: %q is not a count", text)
 		}
 		o.Followers = append(o.Followers, count)
-	}
-	for text := range strings.SplitSeq(*fleets, ",") {
-		var size fleetSize
-		_, err := fmt.Sscanf(text, "%d/%d", &size.Shards, &size.Instances)
-		if err != nil || size.String() != text || min(size.Shards, size.Instances) < 1 {
-			return o, fmt.Errorf("-shards: %q is not SHARDS/INSTANCES, such as 64/5", text)
-		}
-		o.Fleets = append(o.Fleets, size)
 	}
 	return o, o.validate()
 }
@@ -86,7 +68,7 @@ func (o options) validate() error {
 	if !slices.Contains([]string{"default", "stale", "consistent"}, o.ConsulMode) {
 		return errors.New("-consul-mode must be default, stale or consistent")
 	}
-	if min(o.Samples, o.Rate, o.Seconds, o.Timeout, o.Leases, o.LeaseClients, o.Joins) < 1 || o.WarmUp < 0 {
+	if min(o.Samples, o.Rate, o.Seconds, o.Timeout) < 1 || o.WarmUp < 0 {
 		return errors.New("counts and times must be positive; only -followers and -warm-up may be 0")
 	}
 	// A follower could miss a new instance that is itself replaced.
@@ -96,11 +78,7 @@ func (o options) validate() error {
 	if o.Instances+o.Rate*(o.WarmUp+o.Seconds) >= addressCount {
 		return fmt.Errorf("-instances and their replacements must be fewer than %d", addressCount)
 	}
-	connections := max(slices.Max(o.Followers), o.LeaseClients)
-	for _, size := range o.Fleets {
-		connections = max(connections, size.Instances+o.Joins)
-	}
-	return checkDescriptors(connections)
+	return checkDescriptors(slices.Max(o.Followers))
 }
 
 func checkDescriptors(connections int) error {
@@ -112,22 +90,4 @@ func checkDescriptors(connections int) error {
 		return fmt.Errorf("%w to at least %d", errDescriptors, needed)
 	}
 	return nil
-}
-
-// sizes returns a result for each run of the workload, with only its size filled in.
-func (o options) sizes(workload string) []result {
-	var results []result
-	switch workload {
-	case "idle", "leases":
-		results = append(results, result{})
-	case "shards":
-		for _, size := range o.Fleets {
-			results = append(results, result{Fleet: &size})
-		}
-	default:
-		for _, followers := range o.Followers {
-			results = append(results, result{Followers: followers})
-		}
-	}
-	return results
 }

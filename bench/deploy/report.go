@@ -25,10 +25,7 @@ type result struct {
 	Target    string `json:"target"`
 	Workload  string `json:"workload"`
 	Followers int    `json:"followers"`
-	// Only the workload shards has Fleet and Moves.
-	Fleet *fleetSize `json:"fleet,omitempty"`
-	Moves *moves     `json:"moves,omitempty"`
-	// BaseMiB is the resident memory before there are followers or leases.
+	// BaseMiB is the resident memory before there are followers.
 	BaseMiB     float64 `json:"base_mib"`
 	Phases      []phase `json:"phases"`
 	Expired     int64   `json:"expired_sessions"`
@@ -37,18 +34,7 @@ type result struct {
 }
 
 func (r result) name() string {
-	if r.Fleet != nil {
-		return fmt.Sprintf("%s-%s-%d-%d", r.Target, r.Workload, r.Fleet.Shards, r.Fleet.Instances)
-	}
 	return fmt.Sprintf("%s-%s-%d", r.Target, r.Workload, r.Followers)
-}
-
-// moves is the cost of the shards that all joins have moved.
-type moves struct {
-	Count int64 `json:"count"`
-	// NetCPU is the members' CPU time in the phase join, less that in the phase steady.
-	NetCPU     float64 `json:"net_member_cpu_ms"`
-	NetCPUEach float64 `json:"net_member_cpu_ms_each"`
 }
 
 type phase struct {
@@ -114,7 +100,7 @@ func saveJSON(file string, content any) error {
 // print writes a table for each phase.
 func (r *report) print(output io.Writer) error {
 	table := tabwriter.NewWriter(output, 0, 0, 2, ' ', 0)
-	for _, name := range []string{"connect", "deploy", "reconnect", "join", "steady"} {
+	for _, name := range []string{"connect", "deploy", "reconnect"} {
 		header := "\n" + name + "\ttime\tmembers\tclient\tupdates\tsent\tMiB\tstale ms\tbystander ms\telections/\n" +
 			"\ts\tCPU ms\tCPU ms\t\tMB\tbase/peak\tp50/p99/max\tp50/p99/max\texpired/retries\n"
 		for _, result := range r.Results {
@@ -127,13 +113,6 @@ func (r *report) print(output io.Writer) error {
 					result.BaseMiB, p.PeakMiB, p.Staleness, p.Bystander, p.Elections, result.Expired, p.Retries)
 				header = ""
 			}
-		}
-	}
-	header := "\njoin less steady\tmoved shards\tmembers CPU ms\tfor each moved shard\n"
-	for _, result := range r.Results {
-		if m := result.Moves; m != nil {
-			fmt.Fprintf(table, "%s%s\t%d\t%.0f\t%.2f\n", header, result.name(), m.Count, m.NetCPU, m.NetCPUEach)
-			header = ""
 		}
 	}
 	for _, result := range r.Results {

@@ -40,16 +40,7 @@ func (r *run) runWorkload(ctx context.Context) error {
 			return err
 		}
 	}
-	switch r.result.Workload {
-	case "idle":
-		return r.measureIdle(ctx)
-	case "leases":
-		return r.measureLeases(ctx)
-	case "shards":
-		return r.measureShards(ctx)
-	default:
-		return r.measureDeploy(ctx)
-	}
+	return r.measureDeploy(ctx)
 }
 
 // connect returns a new client of each member.

@@ -5,9 +5,8 @@
 #        bench/deploy/run.sh soak|fleet [FLAG...] QUORATED
 #        bench/deploy/run.sh age [FLAG...] HOST:PORT
 #
-# A target is NAME=PATH for a build of quorated, or consul, zookeeper or etcd. -help lists the flags. Requires Go.
+# A target is NAME=PATH for a build of quorated, or zookeeper or etcd. -help lists the flags. Requires Go.
 #
-# CONSUL=path   use this Consul. Default: 1.7.3, installed with micromamba
 # PEERS=path    use this directory of ZooKeeper and etcd. Default: target/peers, filled by ../install-peers.sh
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -25,14 +24,10 @@ for argument in "$@"; do
   case $argument in
   -*=* | -age | -request-table | -other-followers) ;;
   -*) is_value=true ;;
-  consul)
-    [[ -n ${CONSUL:-} || -x $build/consul/bin/consul ]] ||
-      micromamba create --yes --quiet --prefix "$build/consul" --channel conda-forge consul=1.7.3 >/dev/null
-    ;;
   zookeeper | etcd) [[ -n ${PEERS:-} || -e $target/peers/etcd.version ]] || "$root/bench/install-peers.sh" ;;
   esac
 done
-export CONSUL=${CONSUL:-$build/consul/bin/consul} PEERS=${PEERS:-$target/peers}
+export PEERS=${PEERS:-$target/peers}
 
 go build -C "$root/bench/deploy" -o "$build/deploy" .
 # The members inherit this limit.

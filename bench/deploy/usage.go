@@ -4,11 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"runtime"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"time"
 
@@ -36,13 +33,6 @@ func (r *run) measureAfter(ctx context.Context, name string, prepare func(), wor
 	runtime.GC()
 	defer debug.SetGCPercent(debug.SetGCPercent(phaseGCPercent))
 	prepare()
-	if r.options.Perf != "" {
-		stop, err := r.startPerf(name)
-		if err != nil {
-			return err
-		}
-		defer stop()
-	}
 	for _, pid := range r.cluster.pids {
 		// This resets the process's peak resident memory.
 		if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0); err != nil {
@@ -79,30 +69,6 @@ func (r *run) usage() usage {
 }
 
 func (t *testbed) membersCPU() time.Duration { return t.cpuTime(t.cluster.pids...) }
-
-func (r *run) startPerf(phase string) (stop func(), err error) {
-	if err := os.MkdirAll(r.options.Perf, 0o755); err != nil {
-		return nil, err
-	}
-	var pids []string
-	for _, pid := range r.cluster.pids {
-		pids = append(pids, strconv.Itoa(pid))
-	}
-	file := filepath.Join(r.options.Perf, r.result.name()+"-"+phase+".data")
-	// perf records until cat exits, which cat does when its input closes.
-	perf := exec.Command("perf", "record", "--no-buildid", "-o", file, "-p", strings.Join(pids, ","), "--", "cat")
-	perf.Stderr = os.Stderr
-	input, err := perf.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
-	return func() {
-		input.Close()
-		if err := perf.Wait(); err != nil {
-			r.fail(fmt.Errorf("perf: %w", err))
-		}
-	}, perf.Start()
-}
 
 // cpuTime adds up the processes' CPU clocks. The 10 ms ticks of /proc would be too coarse for an idle member.
 func (t *testbed) cpuTime(pids ...int) time.Duration {

@@ -12,9 +12,8 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 
-use crate::cluster::{Cluster, Profile, Programs, Setup, processes};
+use crate::cluster::{Cluster, Programs, processes};
 use crate::failure::Outcome;
-use crate::floor;
 use crate::progress::{progress_bar, show_step};
 use crate::report::{FailedRun, Report, Run, TargetInfo};
 use crate::targets::Protocol;
@@ -54,12 +53,6 @@ pub struct Comparison {
     /// Number of watchers in the fan-out workload.
     #[arg(long, default_value_t = 1000)]
     pub watchers: usize,
-    /// Skip the baseline measurements (gRPC echo and fsync).
-    #[arg(long)]
-    pub no_floor: bool,
-    /// The latency to add to the network and the disk.
-    #[arg(long, value_enum, default_value = "loopback")]
-    pub profile: Profile,
     #[command(flatten)]
     pub warm_up: WarmUp,
 }
@@ -118,18 +111,10 @@ impl Comparison {
         Duration::from_secs_f64(self.seconds.clamp(0.1, 3600.0))
     }
 
-    fn setup(&self) -> Setup {
-        Setup { profile: self.profile, ..Setup::default() }
-    }
-
-    fn workloads(&self) -> Outcome<(Vec<Workload>, Vec<Workload>)> {
-        // A relay accepts connections for a killed member, which would distort failure detection.
-        let is_valid = |workload: &Workload| self.profile == Profile::Loopback || !workload.kills_members();
-        if !self.workloads.iter().all(is_valid) {
-            return Err("the failover and restart workloads require --profile loopback".into());
-        }
+    /// Returns the steady-state workloads and the disruptive ones, each in the order in which they run.
+    fn workloads(&self) -> (Vec<Workload>, Vec<Workload>) {
         let all = if self.workloads.is_empty() {
-            <Workload as clap::ValueEnum>::value_variants().iter().copied().filter(is_valid).collect()
+            <Workload as clap::ValueEnum>::value_variants().to_vec()
         } else {
             self.workloads.clone()
         };
@@ -140,7 +125,7 @@ impl Comparison {
         disruptive.sort();
         // Creates come last, because they leave the fastest server with the largest tree.
         steady.sort_by_key(|workload| (*workload == Workload::Create, *workload == Workload::Unary));
-        Ok((steady, disruptive))
+        (steady, disruptive)
     }
 
     /// Runs all selected workloads on all targets and returns the report. It is saved to `json` after each workload.
@@ -150,13 +135,13 @@ impl Comparison {
     /// report instead.
     pub async fn run(&self, json: Option<PathBuf>) -> Outcome<Report> {
         let targets = self.targets()?;
-        let (steady, disruptive) = self.workloads()?;
+        let (steady, disruptive) = self.workloads();
         let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * targets.len();
         let mut progress = Progress {
             json,
             bar: progress_bar(steps as u64),
             report: Report {
-                conditions: format!("{}; {}", self.profile.description(), self.warm_up.description()),
+                conditions: self.warm_up.description(),
                 ..Report::new(self.value_bytes, self.seconds)
             },
         };
@@ -169,10 +154,6 @@ impl Comparison {
                 settings,
                 election_timeouts,
             });
-        }
-        if !self.no_floor {
-            show_step(&progress.bar, "baseline");
-            progress.report.floor = floor::run(self.duration()).await?;
         }
         if !steady.is_empty() {
             self.run_steady(&mut progress, &targets, &steady).await?;
@@ -195,7 +176,7 @@ impl Comparison {
         let mut clusters = Vec::new();
         for target in targets {
             show_step(&progress.bar, &format!("starting {}", target.name));
-            let cluster = Cluster::start_with(target.protocol, &target.programs, self.setup()).await?;
+            let cluster = Cluster::start(target.protocol, &target.programs).await?;
             show_step(&progress.bar, &format!("warming up {}", target.name));
             progress.record_warm_up(target, Workload::Set, self.warm_up.cluster(&cluster).await);
             clusters.push((target, cluster));
@@ -237,7 +218,7 @@ impl Comparison {
         if workloads.is_empty() {
             return Ok(());
         }
-        let mut cluster = match Cluster::start_with(target.protocol, &target.programs, self.setup()).await {
+        let mut cluster = match Cluster::start(target.protocol, &target.programs).await {
             Ok(cluster) => cluster,
             Err(error) => {
                 progress.record(round, target, None, workloads[0], Err(error));

@@ -6,9 +6,3 @@
 pub mod etcdserverpb;
 #[rustfmt::skip]
 pub mod v3lockpb;
-pub mod quorate {
-    pub mod bench {
-        #[rustfmt::skip]
-        pub mod v1;
-    }
-}

@@ -3,19 +3,13 @@
 //! - `compare` starts a three-member cluster of each on loopback, runs the same workloads on all of them and
 //!   prints the results side by side.
 //! - `run` runs workloads on an existing cluster.
-//! - `steady` measures latency at a steady rate of random arrivals.
-//! - `isolation` measures how bursts of client work affect another client.
-//! - `threads` measures how a member's CPU time is spread over its threads.
-//! - `instructions` counts the instructions of a request.
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `shards` measures hand-overs, balance and idle cost of a sharded service.
 //! - `recipes` measures how the cost of the SDK's recipes grows with the number of contenders.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `age` measures disk space, writes and memory while the same amount of data is rewritten again and again.
-//! - `inspect` measures the CLI's commands on large trees, and the cost of `quorate top`.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
-//! - `floor` measures the baseline performance of the disk, of replication and of gRPC.
 //!
 //! `targets` contains the clients, and `cluster` manages the server processes.
 
@@ -24,20 +18,14 @@ mod backups;
 mod cluster;
 mod compare;
 mod failure;
-mod floor;
 mod followers;
 mod generated;
-mod inspect;
-mod instructions;
-mod isolation;
 mod progress;
 mod recipes;
 mod report;
 mod scale;
 mod shards;
-mod steady;
 mod targets;
-mod threads;
 mod training;
 mod warm_up;
 mod workloads;
@@ -54,12 +42,9 @@ use crate::backups::Backups;
 use crate::compare::Comparison;
 use crate::failure::Outcome;
 use crate::followers::Followers;
-use crate::instructions::Instructions;
-use crate::isolation::Isolation;
 use crate::report::{Report, Run};
 use crate::scale::Scale;
 use crate::targets::Protocol;
-use crate::threads::Threads;
 use crate::workloads::{Params, TargetCluster, Workload};
 
 #[global_allocator]
@@ -88,15 +73,6 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
-    /// Measure the latency of sets that arrive at random, at a steady rate.
-    Steady(steady::Steady),
-    /// Measure how much bursts of heavy client work at the leader delay another client's writes, and count
-    /// the elections that they cause.
-    Isolation(Isolation),
-    /// Measure the CPU time of each thread of a member while it serves reads over TLS.
-    Threads(Threads),
-    /// Count each thread's instructions, allocations and copies for one request. Requires valgrind.
-    Instructions(Instructions),
     /// Measure how costs change when the number of sessions, watches or other resources grows from N to 10 ×
     /// N.
     Scale(Scale),
@@ -110,16 +86,8 @@ enum Command {
     Backup(Backups),
     /// Measure disk space, writes and memory while the data is overwritten, deleted and refilled.
     Age(Age),
-    /// Measure the CLI's commands on large trees, and the cost of `quorate top`.
-    Inspect(inspect::Inspect),
     /// Run a mixed load for profile-guided optimisation (used by deploy/tune.sh).
     Train,
-    /// Measure the baseline performance of fsync, of a replicated write and of gRPC echo.
-    Floor {
-        /// Duration of each measurement, in seconds.
-        #[arg(long, default_value_t = 3.0)]
-        seconds: f64,
-    },
 }
 
 /// Options of `quorate-bench run`, which uses an existing cluster.
@@ -178,25 +146,12 @@ async fn run(command: Command) -> Outcome<ExitCode> {
         Command::Compare { comparison, json, svg } => {
             let report = comparison.run(json).await?;
             println!("{}", report::text(&report));
-            if !report.floor.is_empty() {
-                println!("{}", report::baseline_text(&report.floor));
-            }
             if let Some(path) = svg {
                 std::fs::write(path, report::svg(&report))?;
             }
             Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
-        Command::Steady(steady) => {
-            println!("{}", report::text(&steady.run().await?));
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Inspect(inspect) => inspect.run().await.map(|()| ExitCode::SUCCESS),
         Command::Run(load) => load.run().await,
-        Command::Isolation(isolation) => {
-            Ok(if isolation.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-        }
-        Command::Threads(threads) => threads.run().await.map(|()| ExitCode::SUCCESS),
-        Command::Instructions(instructions) => instructions.run().await.map(|()| ExitCode::SUCCESS),
         Command::Scale(scale) => Ok(if scale.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
         Command::Followers(followers) => {
             followers.run().await?;
@@ -214,11 +169,6 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             Ok(if recipes.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
-        Command::Floor { seconds } => {
-            let floor = floor::run(Duration::from_secs_f64(seconds.clamp(0.1, 3600.0))).await?;
-            print!("{}", report::baseline_text(&floor));
-            Ok(ExitCode::SUCCESS)
-        }
     }
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -10,14 +11,19 @@ import (
 // step waits until due, and then does one operation. It returns that operation's latency.
 type step func(ctx context.Context, due time.Time) time.Duration
 
-// pace runs up to rate steps a second, one at a time. It returns their number and their median latency in µs.
+// pace runs about rate steps a second, one at a time. It returns their number and their median latency in µs.
+//
+// The intervals are random, because a fixed one can lock on to a server's own timer. Every step would then meet the
+// same periodic work, such as etcd's commit of its backend every 100 ms.
 func pace(ctx context.Context, run step, rate int, duration time.Duration) (count int, median int64) {
 	ctx, cancel := context.WithTimeout(ctx, duration+time.Minute)
 	defer cancel()
 	interval := time.Second / time.Duration(rate)
 	var latencies []time.Duration
-	for start := time.Now(); time.Since(start) < duration; {
-		latencies = append(latencies, run(ctx, start.Add(time.Duration(len(latencies)+1)*interval)))
+	start := time.Now()
+	for due := start; time.Since(start) < duration; {
+		due = due.Add(interval/2 + rand.N(interval))
+		latencies = append(latencies, run(ctx, due))
 	}
 	slices.Sort(latencies)
 	return len(latencies), latencies[len(latencies)/2].Microseconds()

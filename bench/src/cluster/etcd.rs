@@ -3,22 +3,21 @@
 use std::path::Path;
 
 use super::ports::{PEER, PortBlock};
-use super::{MEMBERS, Plan, Profile, peer_version};
+use super::{MEMBERS, Plan, peer_version};
 use crate::failure::Outcome;
 use crate::targets::etcd_status;
 
 /// The range of etcd's default election timeout, as shown in reports.
 pub(super) const ELECTION_TIMEOUTS: &str = "1,000 to 2,000 ms";
 
-pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Vec<Plan> {
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
     let initial_members: Vec<String> = (0..MEMBERS)
-        .map(|index| format!("member-{}=http://{}", index + 1, profile.peer_address(ports, index)))
+        .map(|index| format!("member-{}=http://{}", index + 1, ports.address(index, PEER)))
         .collect();
     let member = |index: usize| {
         let name = format!("member-{}", index + 1);
         let client = format!("http://{}", ports.address(index, 0));
         let peer = format!("http://{}", ports.address(index, PEER));
-        let advertised = format!("http://{}", profile.peer_address(ports, index));
         let arguments = [
             "--name",
             &name,
@@ -31,7 +30,7 @@ pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile
             "--listen-peer-urls",
             &peer,
             "--initial-advertise-peer-urls",
-            &advertised,
+            &peer,
             "--initial-cluster",
             &initial_members.join(","),
         ];

@@ -2,16 +2,13 @@
 //!
 //! - [`Cluster`] starts, kills and restarts members, and kills them all on drop.
 //! - `quorate`, `zookeeper` and `etcd` build each server's command line.
-//! - `profile` adds network and disk latency, using `relay` and slow_fsync.c.
 //! - `ports` allocates listen ports.
 //! - `processes` reads CPU time and memory usage.
 
 mod etcd;
 mod ports;
 pub mod processes;
-mod profile;
 mod quorate;
-mod relay;
 pub mod tls;
 mod zookeeper;
 
@@ -26,8 +23,6 @@ use tempfile::TempDir;
 
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, Protocol, within};
-
-pub use profile::Profile;
 
 /// Cluster size: the smallest that tolerates the failure of one member.
 pub const MEMBERS: usize = 3;
@@ -50,17 +45,6 @@ struct Member {
     plan: Plan,
     log: PathBuf,
     child: Option<Process>,
-}
-
-/// Options for starting a benchmark cluster.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Setup {
-    /// The added network and disk latency.
-    pub profile: Profile,
-    /// Quorate's `worker_threads`, or `None` for the default.
-    pub worker_threads: Option<usize>,
-    /// The options of valgrind, if Quorate's members run under it. Its tools write to [`Cluster::directory`].
-    pub valgrind: Option<&'static [&'static str]>,
 }
 
 /// Paths of the server executables.
@@ -104,7 +88,6 @@ pub struct Cluster {
     members: Vec<Member>,
     _cleanup: Cleanup,
     dir: TempDir,
-    _relays: Vec<relay::Relay>,
     _ports: ports::PortBlock,
 }
 
@@ -115,29 +98,22 @@ impl Cluster {
     /// Fails if an executable is missing or the cluster does not become ready. In the latter case the error
     /// includes the last lines of each member's log.
     pub async fn start(protocol: Protocol, programs: &Programs) -> Outcome<Cluster> {
-        Cluster::start_with(protocol, programs, Setup::default()).await
-    }
-
-    /// Like [`Cluster::start`], with the given setup.
-    pub async fn start_with(protocol: Protocol, programs: &Programs, setup: Setup) -> Outcome<Cluster> {
         let ports = ports::PortBlock::take()?;
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
-        let mut plans = match protocol {
-            Protocol::Quorate => quorate::plan(&programs.quorated, dir.path(), &ports, setup),
+        let plans = match protocol {
+            Protocol::Quorate => quorate::plan(&programs.quorated, dir.path(), &ports),
             Protocol::QuorateTls => {
-                let plans = quorate::plan(&programs.quorated, dir.path(), &ports, setup);
+                let plans = quorate::plan(&programs.quorated, dir.path(), &ports);
                 tls::with_certificates(plans, dir.path())?
             }
             Protocol::QuorateZookeeper => {
-                quorate::plan_with_zookeeper(&programs.quorated, dir.path(), &ports, setup)
+                quorate::plan_with_zookeeper(&programs.quorated, dir.path(), &ports)
             }
-            Protocol::Zookeeper => zookeeper::plan(&programs.peers, dir.path(), &ports, setup.profile)?,
-            Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports, setup.profile),
+            Protocol::Zookeeper => zookeeper::plan(&programs.peers, dir.path(), &ports)?,
+            Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports),
         };
-        let relays = setup.profile.apply(&mut plans, dir.path(), &ports)?;
         let cleanup = Cleanup::directory(dir.path())?;
-        let mut cluster =
-            Cluster { protocol, members: Vec::new(), _cleanup: cleanup, dir, _relays: relays, _ports: ports };
+        let mut cluster = Cluster { protocol, members: Vec::new(), _cleanup: cleanup, dir, _ports: ports };
         for (index, plan) in plans.into_iter().enumerate() {
             let log = cluster.dir.path().join(format!("{}.log", index + 1));
             cluster.members.push(Member { plan, log, child: None });
@@ -214,20 +190,8 @@ impl Cluster {
 
     /// Sends SIGTERM to a member and waits for its graceful shutdown.
     pub async fn stop(&mut self, index: usize) -> Outcome<()> {
-        self.end(index, Signal::TERM).await
-    }
-
-    /// Ends all members with a signal that they do not handle. Unlike SIGKILL, it lets valgrind write its profiles.
-    pub async fn abort(&mut self) -> Outcome<()> {
-        for index in 0..MEMBERS {
-            self.end(index, Signal::ALARM).await?;
-        }
-        Ok(())
-    }
-
-    async fn end(&mut self, index: usize, signal: Signal) -> Outcome<()> {
         let Some(child) = &mut self.members[index].child else { return Ok(()) };
-        child.signal(signal)?;
+        child.signal(Signal::TERM)?;
         within(READY_TIMEOUT, "the member to exit", async {
             while child.try_wait()?.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -278,19 +242,6 @@ impl Cluster {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("{}: timed out waiting for a leader", self.protocol.name()).into())
-    }
-
-    /// Waits for a leader and returns its Raft term, or its epoch on ZooKeeper.
-    pub async fn term(&self) -> Outcome<u64> {
-        let leader = self.endpoint(self.leader().await?);
-        within(POLL_TIMEOUT, "the leader's status", async {
-            match self.protocol {
-                Protocol::Quorate | Protocol::QuorateTls => Ok(quorate::status(leader).await?.term),
-                Protocol::Zookeeper => zookeeper::epoch(leader).await,
-                other => Err(format!("cannot count the elections of {}", other.name()).into()),
-            }
-        })
-        .await
     }
 
     /// Returns how long a server's followers wait for the leader before they start an election.

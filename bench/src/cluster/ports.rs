@@ -6,13 +6,10 @@ use crate::failure::Outcome;
 
 use super::MEMBERS;
 
-/// Ports per member: the client port and up to four others.
-const PORTS: u16 = 5;
-/// The index, among a member's five ports, of the port that accepts replication traffic.
+/// Ports per member: the client port and up to three others.
+const PORTS: u16 = 4;
+/// The index, among a member's ports, of the port that accepts replication traffic.
 pub(super) const PEER: u16 = 1;
-/// The index, among a member's five ports, of the port on which the member's TCP relay listens. The relay
-/// adds network latency, and forwards the traffic to the member's [`PEER`] port.
-pub(super) const RELAY: u16 = 4;
 
 /// A block of ports that stays reserved until it is dropped.
 pub(super) struct PortBlock(ports::PortBlock);
@@ -28,7 +25,7 @@ impl PortBlock {
         format!("127.0.0.1:{}", self.port(member, kind))
     }
 
-    /// Returns one of a member's five ports. `kind` is the port's index: 0 for the client port, and 1 to 4
+    /// Returns one of a member's ports. `kind` is the port's index: 0 for the client port, and 1 to 3
     /// for the others.
     pub(super) fn port(&self, member: usize, kind: u16) -> u16 {
         assert!(kind < PORTS && member < MEMBERS, "a block has {PORTS} ports for each of {MEMBERS} members");

@@ -8,7 +8,7 @@ use quorate::proto::{StatusRequest, StatusResponse};
 use quorate_testing::launcher::{initial_cluster, member_flags};
 
 use super::ports::{PEER, PortBlock};
-use super::{MEMBERS, Plan, Setup, tls::client};
+use super::{MEMBERS, Plan, tls::client};
 use crate::failure::Outcome;
 
 /// The settings that enable Quorate's ZooKeeper frontend, as shown in reports. They raise the connection
@@ -19,39 +19,22 @@ pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connect
 /// follower first waits for the leader's lease to expire, and only then starts this timeout.
 pub(super) const ELECTION_TIMEOUTS: &str = "150 to 250 ms, after a leader lease of 250 ms";
 
-pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
-    let addresses =
-        |index| (index as u64 + 1, setup.profile.peer_address(ports, index), ports.address(index, 0));
+pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+    let addresses = |index| (index as u64 + 1, ports.address(index, PEER), ports.address(index, 0));
     let initial_members = initial_cluster((0..MEMBERS).map(addresses));
     let member = |index: usize| {
         let (id, listen) = (index as u64 + 1, [0, PEER, 2].map(|kind| ports.address(index, kind)));
         let mut arguments = vec!["serve".into(), format!("--initial-cluster={initial_members}")];
         arguments.extend(member_flags(id, &dir.join(format!("member-{id}")), listen));
-        arguments.extend(setup.worker_threads.map(|count| format!("--worker-threads={count}")));
-        let plan = Plan { program: quorated.to_owned(), arguments, endpoint: ports.address(index, 0) };
-        match setup.valgrind {
-            Some(options) => under_valgrind(plan, options),
-            None => plan,
-        }
+        Plan { program: quorated.to_owned(), arguments, endpoint: ports.address(index, 0) }
     };
     (0..MEMBERS).map(member).collect()
 }
 
-/// Runs a member under valgrind, with timeouts that suit its speed there.
-fn under_valgrind(plan: Plan, options: &[&str]) -> Plan {
-    // Without fair scheduling, a spinning thread of sled delays the start by minutes.
-    let mut valgrind = vec!["--fair-sched=yes".to_owned()];
-    valgrind.extend(options.iter().map(ToString::to_string));
-    valgrind.push(plan.program.to_string_lossy().into_owned());
-    let timing =
-        ["--heartbeat-ms=1000", "--election-min-ms=10000", "--election-max-ms=15000"].map(str::to_owned);
-    Plan { program: "valgrind".into(), arguments: [&valgrind[..], &plan.arguments, &timing].concat(), ..plan }
-}
-
 /// Like [`plan`], which builds each member's command line, but also enables the ZooKeeper frontend. Clients
 /// then connect to that frontend instead of the gRPC port.
-pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
-    let mut plans = plan(quorated, dir, ports, setup);
+pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+    let mut plans = plan(quorated, dir, ports);
     for (index, plan) in plans.iter_mut().enumerate() {
         plan.endpoint = ports.address(index, 3);
         let flags = ["--zookeeper-connections", "100000", "--zookeeper-listen", &plan.endpoint];
@@ -66,7 +49,7 @@ pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     Ok(status.leader_id == Some(status.member_id))
 }
 
-pub(super) async fn status(endpoint: &str) -> Outcome<StatusResponse> {
+async fn status(endpoint: &str) -> Outcome<StatusResponse> {
     let channel = client(&[endpoint.to_owned()]).channel().await?;
     Ok(ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner())
 }

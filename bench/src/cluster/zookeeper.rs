@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::ports::{PEER, PortBlock};
-use super::{MEMBERS, Plan, Profile, peer_version};
+use super::{MEMBERS, Plan, peer_version};
 use crate::failure::Outcome;
 
 /// The JVM heap limit, as set by Apache ZooKeeper's own start script. Debian's start script would allow a
@@ -20,18 +20,15 @@ const HEAP: &str = "-Xmx1000m";
 /// leader sooner, because its connections close.
 pub(super) const ELECTION_TIMEOUTS: &str = "10,000 ms, or at once if the leader's connection closes";
 
-pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Outcome<Vec<Plan>> {
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {
     let jars = peers.join("zookeeper");
     if !jars.is_dir() {
         return Err(format!("{} not found; run bench/install-peers.sh", jars.display()).into());
     }
     let mut plans = Vec::new();
     for index in 0..MEMBERS {
-        // A member listens on the address in its own line, and connects to those in the other lines.
         let server = |other: usize| {
-            let address =
-                if other == index { ports.address(other, PEER) } else { profile.peer_address(ports, other) };
-            format!("server.{}={address}:{}\n", other + 1, ports.port(other, 2))
+            format!("server.{}={}:{}\n", other + 1, ports.address(other, PEER), ports.port(other, 2))
         };
         let servers: String = (0..MEMBERS).map(server).collect();
         let data = dir.join(format!("member-{}", index + 1));
@@ -60,13 +57,6 @@ pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile
 pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     let status = status(endpoint).await?;
     Ok(status.contains("Mode: leader") || status.contains("Mode: standalone"))
-}
-
-/// Returns the member's epoch, which is the upper half of its zxid.
-pub(super) async fn epoch(endpoint: &str) -> Outcome<u64> {
-    let status = status(endpoint).await?;
-    let zxid = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
-    Ok(u64::from_str_radix(zxid.ok_or("the member's status has no zxid")?, 16)? >> 32)
 }
 
 /// Returns the response to the four-letter command `srvr`.

@@ -15,7 +15,7 @@ use crate::warm_up::Warmed;
 use crate::workloads::Stats;
 
 pub use plot::svg;
-pub use table::{baseline_text, text};
+pub use table::text;
 
 /// The version and configuration of one target.
 #[derive(Clone, Debug, Serialize)]
@@ -68,7 +68,7 @@ pub struct Report {
     pub machine: String,
     /// The load average before the comparison. An idle machine shows less than 0.2.
     pub load_average_before: Option<f64>,
-    /// A one-line description of the artificial network and disk latency and of the warm-up time.
+    /// A one-line description of the warm-up.
     pub conditions: String,
     /// Every warm-up, in order.
     pub warm_ups: Vec<Warmed>,
@@ -78,8 +78,6 @@ pub struct Report {
     pub value_bytes: usize,
     /// Duration of each steady-state workload, in seconds.
     pub seconds: f64,
-    /// Baseline measurements of the disk and of gRPC.
-    pub floor: Vec<Stats>,
     /// Every run, in order.
     pub runs: Vec<Run>,
     /// The runs that failed.

@@ -110,17 +110,6 @@ fn ratio_row(out: &mut String, name: &str, ratio: impl Fn(Selector) -> Option<Ra
     out.push('\n');
 }
 
-/// Formats the baseline measurements as a table.
-pub fn baseline_text(floor: &[Stats]) -> String {
-    let mut out = String::new();
-    header(&mut out);
-    for stats in floor {
-        let _ = write!(out, "{:<24} {:<17}", stats.label, "baseline");
-        cells(&mut out, COLUMNS.map(|(_, pick)| pick(stats)));
-    }
-    out
-}
-
 const WIDTHS: [usize; 7] = [10, 9, 9, 9, 12, 12, 8];
 
 fn header(out: &mut String) {

@@ -86,11 +86,6 @@ impl Workload {
         matches!(self, Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart)
     }
 
-    /// Returns whether the workload kills members.
-    pub fn kills_members(self) -> bool {
-        matches!(self, Workload::Failover | Workload::Restart)
-    }
-
     /// Returns whether the workload can run against `protocol`.
     pub fn supports(self, protocol: Protocol) -> bool {
         match self {
