@@ -39,6 +39,11 @@ RATES = (
     ("lock hand-over", "Lock", "hand over a lock"),
     ("fan-out, send to last", "FanOut", "notify 1,000 watchers"),
 )
+README_RATES = {
+    "set": "Writes per second, 256 at a time",
+    "single set, at leader": "Writes per second, one at a time",
+    "get, linearizable": "Linearizable reads per second, 256 at a time",
+}
 # Each operation of these workloads waits for the previous one, so latency limits them before any thread does.
 SERIAL = ("SetOne", "Lock")
 MEMORY, IDLE = "memory, 1000000 nodes", "at rest, a second"
@@ -54,9 +59,14 @@ def short(number: float) -> str:
     return f"{number:,.0f}" if round(number, 1) >= 10 else f"{number:.1f}"
 
 
+def two_digits(number: float) -> str:
+    """Formats a number with two significant digits, because runs differ by more than the third."""
+    return f"{float(f'{number:.2g}'):,.0f}"
+
+
 def rate(rounds: Rounds) -> str:
     """Formats the throughput."""
-    return f"{median(rounds, 'throughput'):,.0f}"
+    return two_digits(median(rounds, "throughput"))
 
 
 def speed(rounds: Rounds) -> str:
@@ -67,17 +77,17 @@ def speed(rounds: Rounds) -> str:
 
 def usual_time(rounds: Rounds) -> str:
     """Formats the median latency."""
-    return f"{median(rounds, 'p50') / 1000:,.0f} ms"
+    return f"{two_digits(median(rounds, 'p50') / 1000)} ms"
 
 
 def recovery(rounds: Rounds) -> str:
     """Formats the median and the longest of a few latencies."""
-    return f"{usual_time(rounds)}, at most {median(rounds, 'p999') / 1000:,.0f} ms"
+    return f"{usual_time(rounds)}, at most {two_digits(median(rounds, 'p999') / 1000)} ms"
 
 
 def memory(rounds: Rounds) -> str:
     """Formats the resident memory."""
-    return f"{median(rounds, 'resident'):,.0f} MiB"
+    return f"{two_digits(median(rounds, 'resident'))} MiB"
 
 
 def idle_cpu(rounds: Rounds) -> str:
@@ -103,8 +113,7 @@ def bottleneck(rounds: Rounds) -> list[str]:
     # Consensus runs on the main thread, which has the program's name.
     name = "consensus" if name == "quorated" else name.removeprefix("quorate-")
     micros = statistics.median(thread["cpu"] for thread in threads)
-    estimate = float(f"{1e6 / micros:.2g}")
-    return [f"{name}, {short(micros)} µs", f"{estimate:,.0f}/s"]
+    return [f"{name}, {short(micros)} µs", f"{two_digits(1e6 / micros)}/s"]
 
 
 def find_row(reports: list[Json], label: str) -> tuple[Json, Row]:
@@ -170,8 +179,8 @@ def main() -> None:
         if reason := flaw(report, row, workload):
             print(f"left out '{name}': {reason}", file=sys.stderr)
             continue
-        if label == "set":
-            replace_row(readme, by_target("sets per second, from Rust", row, rate))
+        if label in README_RATES:
+            replace_row(readme, by_target(README_RATES[label], row, rate))
         speeds.append(by_target(name, row, speed))
         ratios.append([name, *(ratio(row, peer) for peer in PEERS)])
         if workload not in SERIAL:
@@ -187,8 +196,8 @@ def main() -> None:
         (page, "memory of a member with a million nodes", MEMORY, memory),
         (page, "idle: CPU time of the three members", IDLE, idle_cpu),
         (page, "idle: memory of a member", IDLE, memory),
-        (readme, "leader killed, until the next write succeeds", "failover", usual_time),
-        (readme, "memory of a member with a million nodes", MEMORY, memory),
+        (readme, "Time without writes after the leader is killed", "failover", usual_time),
+        (readme, "Memory of a server that stores a million nodes", MEMORY, memory),
     ):
         if row := find_row(reports, label)[1]:
             replace_row(file, by_target(name, row, cell))
