@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::targets::Protocol;
 use crate::warm_up::Warmed;
-use crate::workloads::{Stats, failover};
+use crate::workloads::failover;
 
 use super::{Ratio, Report, Selector};
 

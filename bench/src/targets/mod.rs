@@ -68,16 +68,6 @@ pub trait Connection: Send + Sync {
     /// Adds a persistent watch on a node, and resolves once the watch is registered.
     fn watch(&self, path: &str) -> ResponseFuture<Changes>;
 
-    /// Like [`Connection::watch`], for a node and all its descendants.
-    fn watch_recursive(&self, _path: &str) -> ResponseFuture<Changes> {
-        unsupported("a recursive watch")
-    }
-
-    /// Lists a node's children from the member's local state, and returns their number.
-    fn count_children(&self, _path: &str) -> ResponseFuture<usize> {
-        unsupported("listing children")
-    }
-
     /// Acquires a lock, using the client library's recipe or the server's lock service.
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>>;
 

@@ -74,18 +74,6 @@ impl Connection for Session {
         })
     }
 
-    fn watch_recursive(&self, path: &str) -> ResponseFuture<Changes> {
-        let pending = self.client.watch(path).recursive().send();
-        Box::pin(
-            async move { Ok(pending.await?.map(|event| event.map(drop).map_err(Failure::from)).boxed()) },
-        )
-    }
-
-    fn count_children(&self, path: &str) -> ResponseFuture<usize> {
-        let pending = self.client.list(path).consistency(Consistency::Session).send();
-        Box::pin(async move { Ok(pending.await?.children.len()) })
-    }
-
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         let lock = Lock::new(&self.client, path);
         Box::pin(async move { Ok(Box::new(lock.acquire().await?) as Box<dyn HeldLock>) })

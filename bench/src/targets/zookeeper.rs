@@ -46,28 +46,6 @@ fn queued<T: Send + 'static>(future: impl Future<Output = Outcome<T>> + Send + '
 }
 
 impl Session {
-    fn add_watch(&self, path: &str, mode: AddWatchMode) -> ResponseFuture<Changes> {
-        let (client, path) = (self.client.clone(), path.to_owned());
-        queued(async move {
-            let watcher = client.watch(&path, mode).await?;
-            let changes = futures_util::stream::unfold(Some(watcher), |watcher| async move {
-                let mut watcher = watcher?;
-                let event = watcher.changed().await;
-                if event.event_type != EventType::Session {
-                    return Some((Ok(()), Some(watcher)));
-                }
-                Some((
-                    Err(Failure::from(format!(
-                        "watch interrupted by session state {:?}",
-                        event.session_state
-                    ))),
-                    None,
-                ))
-            });
-            Ok(changes.boxed())
-        })
-    }
-
     fn create_node(&self, path: &str, value: &Bytes, options: CreateOptions<'static>) -> ResponseFuture<()> {
         let (client, path, value) = (self.client.clone(), path.to_owned(), value.clone());
         queued(async move { Ok(client.create(&path, &value, &options).await.map(drop)?) })
@@ -117,16 +95,25 @@ impl Connection for Session {
     }
 
     fn watch(&self, path: &str) -> ResponseFuture<Changes> {
-        self.add_watch(path, AddWatchMode::Persistent)
-    }
-
-    fn watch_recursive(&self, path: &str) -> ResponseFuture<Changes> {
-        self.add_watch(path, AddWatchMode::PersistentRecursive)
-    }
-
-    fn count_children(&self, path: &str) -> ResponseFuture<usize> {
         let (client, path) = (self.client.clone(), path.to_owned());
-        queued(async move { Ok(client.list_children(&path).await?.len()) })
+        queued(async move {
+            let watcher = client.watch(&path, AddWatchMode::Persistent).await?;
+            let changes = futures_util::stream::unfold(Some(watcher), |watcher| async move {
+                let mut watcher = watcher?;
+                let event = watcher.changed().await;
+                if event.event_type != EventType::Session {
+                    return Some((Ok(()), Some(watcher)));
+                }
+                Some((
+                    Err(Failure::from(format!(
+                        "watch interrupted by session state {:?}",
+                        event.session_state
+                    ))),
+                    None,
+                ))
+            });
+            Ok(changes.boxed())
+        })
     }
 
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
