@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_coordination::connection::Connect;
-use quorate_coordination::serving::{STARVED_STALE_MAX, Serving};
+use quorate_coordination::serving::{QUORUM_SILENCE_MAX, Serving};
 use quorate_core::id::{WriteNumber, Zxid};
 use quorate_runtime::scheduler::Scheduler;
 use quorate_state::sessions::inbox::Incoming;
@@ -95,7 +95,7 @@ pub async fn check_ceiling(chaos: &mut Chaos) -> Result<(), String> {
     // A paused member can notice only once it runs again. It then gives one more round its time.
     let usual_pause = Duration::from_millis(if chaos.hosts[victim].is_starved() { PAUSES_MS.end } else { 0 });
     let own_pause = if paused == victim { pause } else { usual_pause };
-    let ceiling = STARVED_STALE_MAX + 2 * own_pause + Duration::from_secs(1);
+    let ceiling = QUORUM_SILENCE_MAX + 2 * own_pause + Duration::from_secs(1);
     sleep(ceiling).await;
     let serving = chaos.hosts[victim].coordinator().map(|member| member.availability().serving());
     if serving == Some(Serving::Current) {

@@ -216,9 +216,9 @@ pub fn datacenters(call: &Call<'_>) -> Response {
     Json([call.datacenter()]).into_response()
 }
 
-/// A member whose data is older names no leader. The shipped proxy then drops it within another 5 s, well before the
+/// A member whose data is older names no leader. The shipped proxy then drops it within another 5.5 s, well before the
 /// lock of a client behind it can pass on. Safety relies on this time, so no measurement extends it.
-const LEADER_AGE_MAX: Duration = Duration::from_secs(5);
+const LEADER_AGE_MAX: Duration = Duration::from_millis(4500);
 
 /// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
 /// date.

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::Availability;
-pub use quorate_consensus::leadership::timeouts::STARVED_STALE_MAX;
+pub use quorate_consensus::leadership::timeouts::QUORUM_SILENCE_MAX;
 pub use quorate_consensus::reads::serving::{Serving, StaleReason};
 use quorate_runtime::log_throttle::StateLog;
 

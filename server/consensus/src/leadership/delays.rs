@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::machine::Time;
 use super::pauses::PAUSE_MAX;
 use super::timeouts::{
-    MEASURING_INTERVAL, RESPONSE_WAIT_MAX, ROUND_TRIP_SLOW, ROUND_TRIP_UNMEASURED, SYNC_SLOW,
+    MEASURING_INTERVAL, QUORUM_SILENCE_MAX, RESPONSE_WAIT_MAX, ROUND_TRIP_SLOW, ROUND_TRIP_UNMEASURED,
+    SYNC_SLOW,
 };
 use crate::membership::voters::Voters;
 
@@ -103,7 +104,7 @@ impl Delays {
         // A handshake can wait for this member twice: to send the request, and to read the response.
         let is_on_time = |peer: &Peer| {
             let duration = peer.round_trip() + peer.pause + 2 * own_pause;
-            now < peer.measured_at + MEASURING_INTERVAL + duration + HANDSHAKE_SLACK
+            now < peer.measured_at + (MEASURING_INTERVAL + duration + HANDSHAKE_SLACK).min(QUORUM_SILENCE_MAX)
         };
         self.voters.has_quorum(|voter| voter == self.member || self.peers.get(&voter).is_some_and(is_on_time))
     }

@@ -20,8 +20,10 @@ pub(super) const SPEEDUP_MIN: u32 = 4;
 pub(super) const ROUND_TRIP_UNMEASURED: Duration = Duration::from_millis(150);
 /// A sync time counts up to this limit where a failing disk would otherwise delay the detection of a failure.
 pub(super) const SYNC_SLOW: Duration = SECOND;
-/// Pauses raise the age at which a member is stale up to this ceiling, because they also hide that it is cut off.
-pub const STARVED_STALE_MAX: Duration = Duration::from_secs(8);
+/// A quorum that has been silent for this long has not merely paused. Pauses also hide that a member is cut off.
+pub const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(8);
+/// While a quorum responds, pauses raise the age at which a member is stale up to this ceiling.
+const STARVED_STALE_MAX: Duration = Duration::from_secs(12);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The timeouts for one round trip and sync time.
