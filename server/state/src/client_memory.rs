@@ -8,6 +8,9 @@
 //! | [`Backlog`] | the sessions' queues, and large unsent responses | queues are kept short, then large reads are rejected |
 //! | watches | registered watches, counted in `quorate_core::watches` | new watches are rejected |
 //!
+//! Claims last as long as their locks, and would keep the backlog full for good. So they have a limit of their own, half
+//! of the setting, at which only new claims are rejected.
+//!
 //! The setting also determines the limits on sessions, which are part of the replicated state.
 //!
 //! A client is a [`Payer`]: a whole team, or else an IP address. One client may use three quarters of each part.
@@ -137,6 +140,7 @@ struct Total {
     bytes_max: Option<usize>,
     bytes: AtomicUsize,
     accounts: WeakTable<Payer, Account>,
+    claims: Pool,
 }
 
 /// The number of bytes queued for one client, and that client's limit in the [`Backlog`].
@@ -182,7 +186,15 @@ pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
 impl Backlog {
     /// Creates an empty backlog, which counts as full once more than `bytes_max` bytes are queued.
     pub fn new(bytes_max: usize) -> Backlog {
-        Backlog { total: Arc::new(Total { bytes_max: Some(bytes_max), ..Total::default() }), client: None }
+        let claim_bytes_max = bytes_max / 2 * 3;
+        let claims = Pool::new(claim_bytes_max, client_share(claim_bytes_max));
+        let total = Total { bytes_max: Some(bytes_max), claims, ..Total::default() };
+        Backlog { total: Arc::new(total), client: None }
+    }
+
+    /// Returns an empty reservation for the memory of one of this client's claims.
+    pub fn reservation_for_claim(&self) -> Reservation {
+        self.total.claims.reservation(self.account().map(|account| account.payer.clone()))
     }
 
     /// Returns a handle to this backlog for `client`. Bytes added through the handle count towards both the
@@ -203,10 +215,13 @@ impl Backlog {
         }
     }
 
-    /// Returns the bytes that are queued for each client.
+    /// Returns the bytes of each client's queues and claims.
     pub(crate) fn holdings(&self) -> Vec<(Payer, usize)> {
-        let accounts = self.total.accounts.values().into_iter();
-        accounts.map(|account| (account.payer.clone(), account.bytes.load(Ordering::Relaxed))).collect()
+        let holding = |account: Arc<Account>| {
+            let bytes = account.bytes.load(Ordering::Relaxed) + self.total.claims.held_by(&account.payer);
+            (account.payer.clone(), bytes)
+        };
+        self.total.accounts.values().into_iter().map(holding).collect()
     }
 
     fn account_of(&self, payer: Payer) -> Option<Arc<Account>> {

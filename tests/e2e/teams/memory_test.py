@@ -140,3 +140,26 @@ def test_claims_count_against_their_team(stack):
     for xid in range(1, 11):
         stream.send(requests=[{"xid": xid, "claim": {"instance": registration(xid)}}])
     eventually(lambda: cluster.admin.usage()["shop", "queue_bytes"] > 10 * 16 * len(RELEASED))
+
+
+def test_a_client_at_its_limit_of_claims_still_gets_large_responses(stack):
+    cluster = stack.enter_context(Shared(1))
+    host = stack.enter_context(Host(cluster.team("shop"), 2))
+    host.kazoo.create(BIG, bytes(200_000))
+
+    def claim_locks(stream, first):
+        """Returns the errors of 16 claims, which is as many as a stream may always have."""
+        xids = range(first, first + 16)
+        stream.send(requests=[{"xid": xid, "claim": {"lock": {"path": LONG}}} for xid in xids])
+        errors = {}
+        while not errors.keys() >= set(xids):
+            notice = next(stream.notices)
+            errors[notice.xid] = notice.error.detail
+        return "".join(errors.values())
+
+    stream = Stream(host, with_claims=True)
+    assert any("client_memory_mb" in claim_locks(stream, first) for first in range(1, 2000, 16))
+    assert not claim_locks(Stream(host, with_claims=True), 1)
+    reader = Stream(host)
+    reader.send(requests=[{"xid": 1, "get": {"path": BIG}}])
+    assert not next(reader.replies).HasField("error")

@@ -28,6 +28,7 @@ use quorate_coordination::outbox::Outbox;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::state::EPHEMERALS_MAX;
+use quorate_runtime::pool::Reservation;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::weak_table::WeakTable;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -94,7 +95,7 @@ struct Table {
 
 /// Counts the memory of a claim's keeper.
 struct Charge {
-    _keeper: BacklogShare,
+    keeper: Reservation,
     /// The request, which is kept until the claim has its node.
     request: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
@@ -196,12 +197,14 @@ impl Claims {
             return None;
         }
         let keeper_bytes = claim.keeper_bytes(identities);
-        let mut charge = Charge { _keeper: self.stream.outbox.backlog().share(keeper_bytes), request: None };
+        let mut charge =
+            Charge { keeper: self.stream.outbox.backlog().reservation_for_claim(), request: None };
+        charge.keeper.set(keeper_bytes);
         // A claim that has its node was admitted on an earlier stream, and must not be lost to a shortage.
         if adopted.is_none() {
             let must_clean_up =
                 may_have_shards && claim.update.shards.is_some() && !self.unclaimed.is_empty();
-            let admitted = if must_clean_up { Ok(()) } else { self.stream.admit(&claim) };
+            let admitted = if must_clean_up { Ok(()) } else { self.stream.admit(&claim, &charge.keeper) };
             match admitted.and_then(|()| self.stream.charge_request(keeper_bytes, claim.bytes)) {
                 Ok(request) => charge.request = Some(request),
                 Err(error) if must_clean_up => {
@@ -232,16 +235,17 @@ impl Claims {
 }
 
 impl Stream {
-    /// Checks that the client has memory left for a new claim.
-    fn admit(&self, claim: &Claim) -> Result<(), Error> {
+    /// Checks that the client has memory left for a new claim, whose `keeper` is already counted.
+    fn admit(&self, claim: &Claim, keeper: &Reservation) -> Result<(), Error> {
         if claim.bytes < SHORT_QUEUE_BYTES && self.table.lock().updates.len() < CLAIMS_RESERVED {
             return Ok(());
         }
-        self.outbox.backlog().admit_large().map_err(|_| {
-            let detail = "the client's claims and unread responses exceed its share of this member's memory; \
-                          retry with backoff or raise client_memory_mb";
-            Error::new(ErrorKind::Overloaded, detail)
-        })
+        if keeper.pool().check(keeper.owner(), 0).is_ok() && self.outbox.backlog().admit_large().is_ok() {
+            return Ok(());
+        }
+        let detail = "the client's claims or unread responses exceed its share of this member's memory; \
+                      retry with backoff or raise client_memory_mb";
+        Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
     fn charge_request(
