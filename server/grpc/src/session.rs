@@ -30,12 +30,11 @@ use quorate_proto::convert::{SessionRequest, bytes16};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::claims::claim_from_wire;
 use self::whole_values::WholeValues;
-use self::window::Window;
+use self::window::{Arrival, Window};
 use self::writer::Writer;
 use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, caller_of, to_status};
@@ -129,7 +128,7 @@ impl v1::session_server::Session for SessionService {
         let identities = Arc::new(Mutex::new(identities));
         let backlog = connection.outbox.backlog().clone();
         let (receipts, received) =
-            connect_request.whole_values.then(|| watch::channel(Instant::now())).unzip();
+            connect_request.whole_values.then(|| watch::channel(Arrival::now(0))).unzip();
         let whole_values = received.map(|received| {
             let coordinator = self.context.coordinator.clone();
             WholeValues::new(coordinator, identities.clone(), Window::new(received), &backlog)
@@ -144,6 +143,7 @@ impl v1::session_server::Session for SessionService {
             closer: connection.closer,
             claims,
             receipts,
+            request_bytes_since_receipt: 0,
             is_read_only,
         };
         connection.outbox.accept_shared_reads();
@@ -180,7 +180,8 @@ struct Reader {
     inbox: InboxSender,
     closer: Outbox,
     claims: Option<Claims>,
-    receipts: Option<watch::Sender<Instant>>,
+    receipts: Option<watch::Sender<Arrival>>,
+    request_bytes_since_receipt: usize,
     is_read_only: bool,
 }
 
@@ -206,7 +207,7 @@ impl Reader {
     async fn take(&mut self, mut frame: SessionFrame) -> Result<(), Ended> {
         self.acknowledged = self.acknowledged.max(frame.head.acknowledged);
         if let Some(receipts) = self.receipts.as_ref().filter(|_| frame.head.receipt) {
-            receipts.send_replace(Instant::now());
+            receipts.send_replace(Arrival::now(std::mem::take(&mut self.request_bytes_since_receipt)));
         }
         if let Some(heartbeat) = &frame.head.heartbeat {
             // The outbox is closed, so the client gets no more responses. Do not keep its session alive.
@@ -233,6 +234,9 @@ impl Reader {
                     return Err(Ended);
                 }
             };
+            if self.receipts.is_some() {
+                self.request_bytes_since_receipt += request.as_ref().map_or(0, prost::Message::encoded_len);
+            }
             if let Some(claims) = &mut self.claims
                 && let Ok(v1::Request { xid, operation: Some(v1::request::Operation::Claim(claim)), .. }) =
                     request

@@ -46,8 +46,8 @@ pub(super) struct WholeValues {
     behind_since: Option<Instant>,
     /// The position in the last heartbeat's acknowledgement that was sent in order.
     delivered_through: Position,
-    /// Whether the last batch had the replies that overtook events, so that it is the events' turn.
-    has_overtaken: bool,
+    /// The bytes that are sent in order before replies may overtake again, so that large replies cannot starve events.
+    owed_bytes: usize,
 }
 
 impl WholeValues {
@@ -67,7 +67,7 @@ impl WholeValues {
             share: backlog.share(0),
             behind_since: None,
             delivered_through: Position::default(),
-            has_overtaken: false,
+            owed_bytes: 0,
         }
     }
 
@@ -75,11 +75,11 @@ impl WholeValues {
     pub async fn take(&mut self, outbox: &mut OutboxReader) -> Result<Option<Batch>, Error> {
         self.window.update().await;
         let is_late = self.behind_since.is_some_and(|since| since.elapsed() > DELAY_MAX);
-        if is_late && !std::mem::take(&mut self.has_overtaken) {
+        if is_late && self.owed_bytes == 0 {
             let messages = self.take_replies(outbox);
             // They get a frame of their own, because the client sees nothing of a frame until all of it has arrived.
             if !messages.is_empty() {
-                self.has_overtaken = true;
+                self.owed_bytes = messages.iter().map(weight).sum();
                 return Ok(Some(Batch::from(messages)));
             }
         }
@@ -87,7 +87,7 @@ impl WholeValues {
             let messages = match outbox.try_take(FRAME_MESSAGES) {
                 Some(messages) => messages?,
                 None => {
-                    self.behind_since = None;
+                    self.caught_up();
                     outbox.take(FRAME_MESSAGES).await?
                 }
             };
@@ -141,6 +141,7 @@ impl WholeValues {
                 self.window.record_sent(bytes);
             }
             self.held_bytes -= bytes;
+            self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
             batch.messages.extend(self.held.pop_front());
         }
         if self.held.is_empty() {
@@ -149,11 +150,16 @@ impl WholeValues {
             self.values = VecDeque::new();
         }
         if self.held.is_empty() && !self.window.is_full() {
-            self.behind_since = None;
+            self.caught_up();
         } else {
             self.behind_since.get_or_insert_with(Instant::now);
         }
         batch
+    }
+
+    fn caught_up(&mut self) {
+        self.behind_since = None;
+        self.owed_bytes = 0;
     }
 
     /// Reads the values that the held events lack. While client memory is used up, reads only one.

@@ -21,12 +21,25 @@ const RECEIPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flow control of one stream.
 pub(super) struct Window {
-    /// When the latest receipt arrived.
-    receipts: watch::Receiver<Instant>,
+    receipts: watch::Receiver<Arrival>,
     bytes: usize,
     unconfirmed_bytes: usize,
     awaited: Option<Receipt>,
     round_trip: Duration,
+}
+
+/// The arrival of the client's latest receipt.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub at: Instant,
+    /// The bytes of the requests that have arrived since the previous receipt.
+    pub request_bytes: usize,
+}
+
+impl Arrival {
+    pub fn now(request_bytes: usize) -> Arrival {
+        Arrival { at: Instant::now(), request_bytes }
+    }
 }
 
 /// A receipt that the member has asked for.
@@ -37,7 +50,7 @@ struct Receipt {
 }
 
 impl Window {
-    pub fn new(receipts: watch::Receiver<Instant>) -> Window {
+    pub fn new(receipts: watch::Receiver<Arrival>) -> Window {
         Window { receipts, bytes: BYTES_MIN, unconfirmed_bytes: 0, awaited: None, round_trip: ROUND_TRIP_MAX }
     }
 
@@ -72,15 +85,17 @@ impl Window {
             return;
         }
         let deadline = awaited.requested_at + RECEIPT_TIMEOUT;
-        let received_at = match Box::pin(timeout_at(deadline, self.receipts.changed())).await {
+        let arrival = match Box::pin(timeout_at(deadline, self.receipts.changed())).await {
             Ok(Ok(())) => *self.receipts.borrow(),
-            Ok(Err(_)) | Err(_) => deadline,
+            Ok(Err(_)) | Err(_) => Arrival { at: deadline, request_bytes: 0 },
         };
         self.awaited = None;
         self.unconfirmed_bytes -= awaited.bytes;
-        let delay = received_at.saturating_duration_since(awaited.requested_at);
+        let delay = arrival.at.saturating_duration_since(awaited.requested_at);
         self.round_trip = self.round_trip.min(delay);
-        let transfer = delay - self.round_trip;
+        // A receipt that has waited behind a larger upload says nothing about the link to the client.
+        let is_behind_upload = arrival.request_bytes > awaited.bytes;
+        let transfer = if is_behind_upload { Duration::ZERO } else { delay - self.round_trip };
         if transfer > TRANSFER_MAX {
             self.bytes = (self.bytes / 2).max(BYTES_MIN);
         } else if was_full && transfer < TRANSFER_MAX / 2 {
@@ -97,7 +112,7 @@ mod tests {
     /// Sends values over a link, and returns the bytes per second and the longest transfer of one window.
     async fn flood(value_bytes: usize, bytes_per_second: f64, round_trip: Duration) -> (f64, Duration) {
         let began = Instant::now();
-        let (client, receipts) = watch::channel(began);
+        let (client, receipts) = watch::channel(Arrival::now(0));
         let mut window = Window::new(receipts);
         let mut total = 0;
         let mut longest = Duration::ZERO;
@@ -110,12 +125,26 @@ mod tests {
             assert!(window.request_receipt());
             let transfer = Duration::from_secs_f64(bytes as f64 / bytes_per_second);
             tokio::time::advance(round_trip + transfer).await;
-            client.send_replace(Instant::now());
+            client.send_replace(Arrival::now(0));
             window.update().await;
             total += bytes;
             longest = longest.max(transfer);
         }
         (total as f64 / began.elapsed().as_secs_f64(), longest)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn receipts_that_wait_behind_an_upload_do_not_throttle_events() {
+        let (client, receipts) = watch::channel(Arrival::now(0));
+        let mut window = Window::new(receipts);
+        for _ in 0..6 {
+            window.record_sent(window.bytes);
+            assert!(window.request_receipt());
+            tokio::time::advance(Duration::from_secs(3)).await;
+            client.send_replace(Arrival::now(4 << 20));
+            window.update().await;
+        }
+        assert_eq!(window.bytes, BYTES_MAX);
     }
 
     #[tokio::test(start_paused = true)]

@@ -385,6 +385,9 @@ impl OutboxReader {
     /// Removes the queued messages that `is_wanted` selects, ahead of the others. It must select no event.
     pub fn take_ahead(&mut self, is_wanted: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let mut queue = self.shared.queue.lock();
+        if !queue.entries.iter().any(|entry| matches!(entry, Entry::Message(message) if is_wanted(message))) {
+            return Vec::new();
+        }
         let entries = std::mem::take(&mut queue.entries);
         queue.clear();
         let mut taken = Vec::new();
