@@ -413,7 +413,8 @@ impl ClientCache {
     }
 
     fn load(&self, name: &ServiceName) -> Snapshot {
-        let service = self.shared.served_version(self.directory.service(name));
+        let current = self.directory.service(name);
+        let service = self.shared.served_version(current.clone());
         let is_policy_hidden =
             service.policy_entry().is_some() && !self.directory.may_read_policy(name, &self.identities);
         let may_list = service.version() > Zxid(0)
@@ -422,7 +423,7 @@ impl ClientCache {
         // For all but the first client that reads a version, this avoids any work for each instance.
         if let Some(resources) = self.shared.find(&service, &self.client)
             && !is_policy_hidden
-            && resources.readers.include(&self.directory, &service, &self.identities)
+            && resources.readers.include(&self.directory, &current, &self.identities)
         {
             return Snapshot { resources, is_listed: may_list };
         }
