@@ -253,7 +253,7 @@ impl From<quorate_backup::Error> for Failure {
             Cause::NotFound(message) => Failure::not_found(message),
             Cause::Conflict(message) => Failure::conflict(message),
             Cause::Unavailable(message) => Failure::unavailable(message),
-            Cause::Other(message) => Failure::other(message),
+            Cause::Credentials(message) | Cause::Other(message) => Failure::other(message),
             Cause::Rejected { error } => Failure::from_cluster(&error, ""),
             Cause::Client { error, subject } => Failure::from_client(&error, &subject),
             Cause::Admin(error) => error.into(),

@@ -41,6 +41,10 @@ impl Signal {
     /// Ends this process as the signal would have without a handler. A shell stops its script only if a command has died
     /// of Ctrl-C, and systemd takes an exit code for a failure.
     pub fn end_process(self) {
+        // A container's first process ignores its own signal, and the emulation would then abort it.
+        if std::process::id() == 1 {
+            return;
+        }
         // It fails only for an unknown signal, and the caller then exits with a code.
         let _ = signal_hook::low_level::emulate_default_handler(self.0.as_raw());
     }

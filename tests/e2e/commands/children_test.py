@@ -4,6 +4,7 @@ import os
 import shlex
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -83,6 +84,19 @@ def test_ctrl_c_stops_the_calling_script(cluster, work, stack, arguments):
     os.write(keyboard, b"\x03")
     eventually(shell.poll, -signal.SIGINT)
     assert not (work / "went-on").exists()
+
+
+def test_the_first_process_of_a_container_exits_with_130_after_ctrl_c(cluster, stack):
+    if subprocess.run(["unshare", "--user", "--map-root-user", "--pid", "--fork", "true"], check=False).returncode:
+        pytest.skip("this machine has no PID namespaces")
+    cluster.cli("put", "/first/lock-0000000000", "")
+    command = ["unshare", "--user", "--map-root-user", "--pid", "--fork", *cluster.cli.command, "lock", "/first", "--", "true"]
+    container = stack.enter_context(subprocess.Popen(command))
+    stack.callback(container.kill)
+    eventually(lambda: len(cluster.cli.run("ls", "/first").split()), 2)
+    first = Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text()
+    os.kill(int(first), signal.SIGINT)
+    eventually(container.poll, 130)
 
 
 @pytest.mark.parametrize(("content", "code"), [(b"\x7fELF" + bytes(60), 126), (b"exit 7\n", 7)])
