@@ -19,6 +19,9 @@ use crate::failover::{Connection, Retry, Timeouts};
 use crate::options::Options;
 use crate::sync::{OwnedTask, locked};
 
+/// The least time for instances to move to the next session. A registration may first finish a backoff of a second.
+const MOVE_TIME_MIN: Duration = Duration::from_secs(2);
+
 /// A client's latest session, and the attempt to replace it.
 pub(crate) struct Succession {
     options: Options,
@@ -87,7 +90,8 @@ impl Succession {
             publish.send_replace(Some(adopted.clone()));
             if adopted.is_ok() {
                 // Instances and their shards first move to the new session, so that callers never miss them.
-                tokio::time::sleep(if has_registered { grace } else { Duration::ZERO }).await;
+                tokio::time::sleep(if has_registered { grace.max(MOVE_TIME_MIN) } else { Duration::ZERO })
+                    .await;
                 end_in_cluster(&previous, grace).await;
             }
         });
