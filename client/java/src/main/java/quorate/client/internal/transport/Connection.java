@@ -69,7 +69,8 @@ public final class Connection {
 
   /** Returns how long a member may be silent. A session must outlast that, an election and a new connection. */
   public static Duration timeoutFor(Duration ttl) {
-    return Duration.ofMillis(Math.max(SILENCE_MIN.toMillis(), Math.min(ttl.toMillis() / SILENCES_PER_TTL, SILENCE_MAX.toMillis())));
+    long millis = Math.min(ttl.toMillis() / SILENCES_PER_TTL, SILENCE_MAX.toMillis());
+    return Duration.ofMillis(Math.max(millis, SILENCE_MIN.toMillis()));
   }
 
   public void start(Runnable onOpened, Consumer<QuorateException> onLost) {
