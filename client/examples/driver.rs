@@ -9,8 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
 use quorate::recipes::{Election, Lock, MonitoredGuard, TreeCache};
-use quorate::registry::{Instance, ManagedRegistration, ShardEvent, Shards};
-use quorate::{Client, CreateMode, Credential, Error, ErrorKind, Position, Result, WatchEvent, Zxid};
+use quorate::registry::{Health, Instance, ManagedRegistration, ShardEvent, Shards};
+use quorate::{
+    Client, CreateMode, Credential, Error, ErrorKind, Position, Result, SessionState, WatchEvent, Zxid,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -34,7 +36,7 @@ async fn main() -> std::result::Result<(), Failure> {
         application: Application { client: builder.connect().await?, mode: watch::Sender::default() },
         id: id.clone(),
         tasks: JoinSet::new(),
-        registrations: Vec::new(),
+        registrations: HashMap::new(),
         caches: HashMap::new(),
     };
     println!("ok");
@@ -55,7 +57,7 @@ struct Driver {
     application: Application,
     id: String,
     tasks: JoinSet<Result<()>>,
-    registrations: Vec<ManagedRegistration>,
+    registrations: HashMap<String, ManagedRegistration>,
     caches: HashMap<String, Arc<TreeCache>>,
 }
 
@@ -72,6 +74,7 @@ impl Driver {
             ("queue", []) => self.spawn(application.take_turn(name)),
             ("lead", []) => self.spawn(application.lead(name)),
             ("keep", []) => self.spawn(application.keep(name)),
+            ("observe", []) => self.spawn(application.observe(name)),
             ("config", []) => self.spawn(application.follow_config(name)),
             ("write", [limit]) => self.spawn(application.write(name, Duration::from_millis(limit.parse()?))),
             ("watch", []) => {
@@ -89,10 +92,15 @@ impl Driver {
                 let registry = client.ensure_session().await?.registry();
                 let registration = registry.keep_registered(&name, instance).await?;
                 if let count @ 1.. = count.parse::<u32>()? {
-                    self.spawn(application.serve(name, registration.shards(count).await?));
+                    self.spawn(application.serve(name.clone(), registration.shards(count).await?));
                 }
-                self.registrations.push(registration);
+                self.registrations.insert(name, registration);
             }
+            ("report", [word]) => {
+                let health = if *word == "passing" { Health::Passing } else { Health::Critical };
+                self.registrations[&name].update(|instance| instance.health = health).await?;
+            }
+            ("connected", []) => return Ok((*client.state().borrow() == SessionState::Connected).to_string()),
             ("callbacks", []) => drop(application.mode.send_replace(name)),
             ("close", []) => client.close().await?,
             _ => return Err(format!("unknown command: {line}").into()),
@@ -137,6 +145,18 @@ impl Application {
             track(path, guard.token(), || guard.check().is_ok()).await;
             self.wait_while("hang").await;
         }
+    }
+
+    async fn observe(self, path: String) -> Result<()> {
+        let path = &path;
+        self.retry(|client| async move {
+            let mut observer = Election::new(&client, path).observe().await?;
+            loop {
+                let value = observer.changed().await?.and_then(|leader| leader.value);
+                println!("saw {}", value.as_deref().map_or("nobody".into(), String::from_utf8_lossy));
+            }
+        })
+        .await
     }
 
     async fn keep(self, path: String) -> Result<()> {

@@ -50,6 +50,9 @@ class Proxy:
         self.cut_after: int | None = None
         # Nothing passes to or from these servers, not even the end of a connection.
         self.black_holes: set[int] = set()
+        # The number of connections so far, and the most that were open at once.
+        self.accepted = 0
+        self.open_max = 0
         # Whether a client has started a connection with anything but TLS.
         self.saw_plaintext = False
 
@@ -140,10 +143,12 @@ class Proxy:
         self, route: Iterator[list[int]], requests: asyncio.StreamReader, client: asyncio.StreamWriter
     ) -> None:
         candidates = next(route) if self.pinned is None else [self.pinned]
+        self.accepted += 1
         with closing(client), suppress(OSError, asyncio.CancelledError):
             client.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for server in candidates:
                 self._clients[client] = server
+                self.open_max = max(self.open_max, len(self._clients))
                 with suppress(ConnectionRefusedError):
                     await self._forward(server, requests, client)
                     break

@@ -1,11 +1,13 @@
 """Runs a library's driver, and records what it holds. README.md has the protocol."""
 
 import math
+import os
 import queue
 import subprocess
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -18,7 +20,11 @@ from .linearizability import Call
 
 LANGUAGES = ("go", "java")
 TTL = 10
+LONG_TTL = 40
 SHARDS = 64
+# Root is exempt from limits on threads. This user can still read root's files.
+AS_NOBODY = ["setpriv", "--reuid=65534", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
+UNPRIVILEGED = AS_NOBODY if os.geteuid() == 0 else []
 
 
 class CommandError(Exception):
@@ -44,6 +50,8 @@ class Driver:
         id: str = "",
         token: Path | None = None,
         log: TextIO | None = None,
+        ttl: int = TTL,
+        is_limited: bool = False,
     ) -> None:
         self.id = id or language.replace(".", "-")
         self.holdings: list[Holding] = []
@@ -58,7 +66,9 @@ class Driver:
         self.notified: dict[str, float] = {}
         self.replies: queue.Queue[list[str]] = queue.Queue()
         self.mutex = threading.Lock()
-        command = [str(programs.driver(language)), ",".join(endpoints), self.id, str(TTL * 1000)]
+        # A JVM would report each thread that it cannot start among the replies.
+        wrapper = [*UNPRIVILEGED, "env", "JAVA_TOOL_OPTIONS=-Xlog:disable"] if is_limited else []
+        command = [*wrapper, str(programs.driver(language)), ",".join(endpoints), self.id, str(ttl * 1000)]
         command += [str(token)] if token else []
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         threading.Thread(target=self._read, daemon=True).start()
@@ -100,6 +110,15 @@ class Driver:
 
     def wait_for(self, name: str) -> int:
         return eventually(lambda: self.held().get(name))
+
+    @contextmanager
+    def without_new_threads(self) -> Iterator[None]:
+        """Keeps a driver that was started with `is_limited` from starting threads during the block."""
+        prlimit = [*UNPRIVILEGED, "prlimit", f"--pid={self.process.pid}"]
+        usual = subprocess.check_output([*prlimit, "--nproc", "--output=soft", "--noheadings"], text=True).strip()
+        subprocess.run([*prlimit, "--nproc=1:"], check=True)
+        yield
+        subprocess.run([*prlimit, f"--nproc={usual}:"], check=True)
 
     def _reply(self, timeout: float = TIMEOUT) -> str:
         status, *values = self.replies.get(timeout=timeout)

@@ -23,6 +23,7 @@ import (
 const (
 	commandTimeout = 30 * time.Second
 	pollInterval   = 50 * time.Millisecond
+	lineBytesMax   = 2 << 20
 )
 
 type driver struct {
@@ -67,7 +68,9 @@ func main() {
 		channels:      map[string]*grpc.ClientConn{},
 		caches:        map[string]*quorate.Cache{},
 	}
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+	lines := bufio.NewScanner(os.Stdin)
+	lines.Buffer(nil, lineBytesMax)
+	for lines.Scan() {
 		words := strings.Split(lines.Text(), " ")
 		reply(d.run(words[0], words[1], words[2:]))
 	}
@@ -116,6 +119,11 @@ func (d *driver) run(command, name string, args []string) (any, error) {
 	case "close":
 		d.client.Close()
 		return nil, nil
+	case "connected":
+		return d.client.State().Connected, nil
+	case "report":
+		health := map[string]quorate.Health{"passing": quorate.Passing, "critical": quorate.Critical}[args[0]]
+		return nil, d.registrations[name].ReportHealth(ctx, health, "")
 	case "cached":
 		return describe(d.caches[name]), nil
 	case "callers":
@@ -190,6 +198,8 @@ func (d *driver) observe(path string) {
 			log.Print("observe: ", err)
 		} else if leader.Token != 0 {
 			fmt.Println("saw", string(leader.Value))
+		} else {
+			fmt.Println("saw nobody")
 		}
 	}
 }

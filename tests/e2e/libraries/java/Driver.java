@@ -29,10 +29,12 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.zip.CRC32;
+import quorate.client.ConnectionState;
 import quorate.client.Holding;
 import quorate.client.Lock;
 import quorate.client.Quorate;
@@ -42,11 +44,13 @@ import quorate.client.Service;
 import quorate.client.Shard;
 import quorate.client.ShardListener;
 import quorate.client.TreeCache;
+import quorate.client.v1.Health;
 import quorate.client.v1.Instance;
 
 /** Exposes the Java library through the protocol in ../README.md. */
 public final class Driver {
   private static final Duration TIMEOUT = Duration.ofSeconds(30);
+  private static final int WRITERS = 128;
   private static final MethodDescriptor.Marshaller<StringValue> TEXT = ProtoUtils.marshaller(StringValue.of(""));
   private static final MethodDescriptor<StringValue, StringValue> IDENTIFY = MethodDescriptor.newBuilder(TEXT, TEXT)
       .setFullMethodName("test.Driver/Identify").setType(MethodDescriptor.MethodType.UNARY).build();
@@ -61,6 +65,8 @@ public final class Driver {
   private final Map<String, Channel> channels = new HashMap<>();
   private final Map<String, TreeCache> caches = new ConcurrentHashMap<>();
   private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
+  // These start early, because the process may later be unable to start a thread.
+  private final ThreadPoolExecutor writers = (ThreadPoolExecutor) Executors.newFixedThreadPool(WRITERS);
   private final List<Thread> callers = new ArrayList<>();
   // The monitor of System.out is unfair, and can starve a caller on a busy machine.
   private final ReentrantLock output = new ReentrantLock(true);
@@ -81,6 +87,7 @@ public final class Driver {
     instance = Instance.newBuilder().setId(id).setAddress("127.0.0.1").putPorts("main", port).build();
     var settings = Quorate.builder(arguments[0]).timeout(TIMEOUT).ttl(Duration.ofMillis(Long.parseLong(arguments[2])));
     client = (arguments.length > 3 ? settings.authFile(Path.of(arguments[3])) : settings).connect();
+    writers.prestartAllCoreThreads();
     timer.scheduleWithFixedDelay(this::sample, 0, 50, TimeUnit.MILLISECONDS);
   }
 
@@ -128,12 +135,17 @@ public final class Driver {
       case "stale" -> {
         return Boolean.toString(caches.get(name).isStale());
       }
+      case "connected" -> {
+        return Boolean.toString(client.state() == ConnectionState.CONNECTED);
+      }
+      case "report" -> registrations.get(name)
+          .reportHealth(words[2].equals("passing") ? Health.HEALTH_PASSING : Health.HEALTH_CRITICAL, "");
       case "mirror" -> caches.put(name, client.cache(name, (path, node) -> mirror(name)));
       case "config" -> client.watchConfig(name, value -> {
         value.ifPresent(current -> System.out.println("saw " + current.text()));
         callback();
       });
-      case "write" -> new Thread(() -> write(name, Long.parseLong(words[2]))).start();
+      case "write" -> writers.execute(() -> write(name, Long.parseLong(words[2])));
       case "queue" -> new Thread(() -> takeTurn(name)).start();
       case "lead" -> lead(name);
       case "keep" -> client.keepEphemeral(name, new byte[0]);
@@ -144,7 +156,7 @@ public final class Driver {
       case "callers" -> startCallers(name, Integer.parseInt(words[2]), List.of(words).subList(3, words.length));
       case "stop" -> stopCallers();
       case "observe" -> client.watchLeader(name,
-          leader -> leader.ifPresent(holder -> System.out.println("saw " + holder.getData().toStringUtf8())));
+          leader -> System.out.println("saw " + leader.map(each -> each.getData().toStringUtf8()).orElse("nobody")));
       case "ephemeral" -> began(name, client.ephemeral(name, new byte[0]));
       case "lock" -> {
         waiters.put(name, new Thread(() -> began(name, client.lock(name))));

@@ -205,8 +205,12 @@ def run(words: list[str]) -> str:
             return " ".join(["stale" if caches[path].stale else "current", *checksums])
         case ["stale", path]:
             return str(caches[path].stale).lower()
+        case ["connected", _]:
+            return str(client.state == "connected").lower()
+        case ["report", service, health]:
+            registrations[service].update(health="passing" if health == "passing" else "critical")
         case ["observe", path]:
-            spawn(show, (leader.value for leader in reopening(partial(client.watch_leader, path)) if leader))
+            spawn(show, (each.value if each else b"nobody" for each in reopening(partial(client.watch_leader, path))))
         case ["members", path]:
             lists = reopening(lambda: client.group(path).watch())
             spawn(show, (member.data for members in lists for member in members))

@@ -10,11 +10,12 @@ from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 
-from quorate.v1 import locks_pb2, locks_pb2_grpc
+from quorate.v1 import locks_pb2, locks_pb2_grpc, registry_pb2, registry_pb2_grpc
 from support import polling
 
 from ..driver import TTL, CommandError, Holding
 from .deployment import (
+    BURST,
     ELECTION,
     LARGE,
     LOCKS,
@@ -24,19 +25,22 @@ from .deployment import (
     SERVICE,
     SHARDED,
     SMALL,
+    VACANT,
     WATCHED,
     WRITES,
     Deployment,
 )
-from .faults import Fault, Steps
+from .faults import WRITERS, Fault, Steps
 
 SHARDS = 4
-BURST = 60
 # Several responses and events, but no listing of a long queue.
 WAITER_BYTES_MAX = 1500
 HEARTBEATS_IN_TTL = 4
 # A retry loop with a backoff stays below this.
 HANDLE_REQUESTS_PER_SECOND = 10
+CONNECTIONS_PER_SECOND = 2
+# One search for a member stays below this, and so do the connections that are open at any moment.
+CONNECTIONS_MAX = 16
 
 eventually = partial(polling.eventually, seconds=3 * TTL, interval=0.25)
 
@@ -65,10 +69,10 @@ def lock(deployment: Deployment, fault: Fault) -> Steps:
     if not fault.is_deletion:
         late = [each for each in held if each.ended > free_at.get(each.token, math.inf)]
         assert not late, f"{len(late)} locks were still valid when they were free"
-    if fault.is_final:
+    if fault.releases_locks:
         late = [each for each in held if client.notified.get(each.name, 0) > free_at[each.token]]
         assert not late, f"{len(late)} locks were free before their callbacks had started"
-    else:
+    if not fault.is_final:
         client.send("lock", f"{LOCKS}/new")
         eventually(lambda: client.held(f"{LOCKS}/new"))
 
@@ -83,7 +87,7 @@ def waiters(deployment: Deployment, fault: Fault) -> Steps:
         deployment.client.send("queue", QUEUE)
     eventually(lambda: len(deployment.nodes(QUEUE)), count + 1)
     # This round trip follows the responses to the waiters.
-    results(deployment, start_writes(deployment, 1, 3 * TTL))
+    results(deployment, deployment.start_writes(1, 3 * TTL))
     received = deployment.traffic.received_bytes - received
     places = deployment.nodes(QUEUE)
     yield
@@ -110,12 +114,26 @@ def leader(deployment: Deployment, fault: Fault) -> Steps:
     held = eventually(lambda: holdings(deployment, ELECTION))
     yield
     expect_loss("leader", fault, held)
+    if fault.outlasts_session:
+        # That session would last for most of another TTL, unless the client ends it.
+        eventually(lambda: deployment.client.held(ELECTION), seconds=TTL * 0.7)
     yield
     if fault.is_final:
         assert not deployment.nodes(ELECTION)
         return
     eventually(lambda: list(deployment.nodes(ELECTION)) == [deployment.client.held().get(ELECTION)])
     assert_kept("leader", fault, held)
+
+
+def observer(deployment: Deployment, _: Fault) -> Steps:
+    """The right to read suffices to observe an election, even before its first candidate."""
+    deployment.reader.send("observe", VACANT)
+    yield
+    yield
+    eventually(lambda: "nobody" in deployment.reader.seen)
+    request = locks_pb2.AcquireRequest(path=VACANT, ttl_ms=LONG_TTL_MS, data=b"candidate")
+    deployment.call(locks_pb2_grpc.LocksStub(deployment.channel).Acquire, request)
+    eventually(lambda: "candidate" in deployment.reader.seen)
 
 
 def ephemeral(deployment: Deployment, fault: Fault) -> Steps:
@@ -133,6 +151,27 @@ def registration(deployment: Deployment, fault: Fault) -> Steps:
         return {zxid: path for zxid, path in nodes.items() if path.endswith(f"/{deployment.client.id}")}
 
     yield from presence("registration", fault, instance, returns=not is_deregistered(fault))
+
+
+def health(deployment: Deployment, _: Fault) -> Steps:
+    """A report of health takes effect, even if the fault follows it at once."""
+    yield
+    yield
+    eventually(lambda: stored_health(deployment), [registry_pb2.HEALTH_PASSING])
+
+
+def report_recovery(deployment: Deployment) -> None:
+    """Makes the report for `health` within a second of another, so that the member delays its write."""
+    deployment.client.send("report", SERVICE, "critical")
+    polling.eventually(lambda: stored_health(deployment), [registry_pb2.HEALTH_CRITICAL])
+    deployment.client.send("report", SERVICE, "passing")
+
+
+def stored_health(deployment: Deployment) -> list[int]:
+    namespace, service = SERVICE.split("/")
+    request = registry_pb2.DiscoverRequest(namespace=namespace, service=service)
+    response = deployment.read(registry_pb2_grpc.RegistryStub(deployment.channel).Discover, request)
+    return [instance.health for instance in response.instances]
 
 
 def presence(activity: str, fault: Fault, node: Callable[[], dict[int, str]], returns: bool) -> Steps:
@@ -211,6 +250,8 @@ def cache(root: str, deployment: Deployment, fault: Fault) -> Steps:
             # Python's cache raises the denial itself.
             return "NO_AUTH" in str(error)
 
+    if deployment.has_burst:
+        eventually(lambda: reader.mirrored(BURST), ["last"], seconds=4 * TTL)
     keep_up(deployment, fault, catch_up)
     if fault.denies:
         eventually(admits_outage)
@@ -259,14 +300,14 @@ def writes(deployment: Deployment, fault: Fault) -> Steps:
     paths: list[str] = []
     yield
     if not fault.is_idle:
-        paths = start_writes(deployment, BURST, timeout)
+        paths = deployment.start_writes(WRITERS, timeout)
     if fault.accepts_writes:
         assert results(deployment, paths) == {"OK"}, results(deployment, paths)
     yield
     results(deployment, paths)
     if not fault.is_final:
         # These follow any write that the library has kept.
-        eventually(lambda: results(deployment, start_writes(deployment, 3, TTL)), {"OK"})
+        eventually(lambda: results(deployment, deployment.start_writes(3, TTL)), {"OK"})
     stored = set(deployment.nodes(WRITES).values())
     for path in paths:
         result, read = deployment.client.writes[path]
@@ -284,12 +325,34 @@ def requests(deployment: Deployment, fault: Fault) -> Steps:
     cost = deployment.cost
     if fault.is_idle:
         # Flow control eventually acknowledges even the responses to heartbeats.
-        assert set(cost.sent) <= {"heartbeat", "WINDOW_UPDATE"}, cost
+        probes = {"heartbeat", "PING"} if deployment.setup.ttl > TTL else {"heartbeat"}
+        assert set(cost.sent) <= {*probes, "WINDOW_UPDATE"}, cost
         assert cost.sent["WINDOW_UPDATE"] <= 2, cost
-        assert 0 < cost.sent["heartbeat"] <= math.ceil(HEARTBEATS_IN_TTL * cost.seconds / TTL), cost
+        usual = math.ceil(HEARTBEATS_IN_TTL * cost.seconds / TTL)
+        assert 0 < cost.sent["heartbeat"] <= usual, cost
+        # Nothing else would reveal a frozen member, so a long TTL must not make these much rarer.
+        assert sum(cost.sent[each] for each in probes) >= usual // 2, cost
     else:
         for_handles = handles(deployment) * (5 + HANDLE_REQUESTS_PER_SECOND * cost.seconds)
         assert cost.sent["request"] <= 5 * (cost.writes + cost.changes) + for_handles, cost
+
+
+def connections(deployment: Deployment, fault: Fault) -> Steps:
+    """No fault causes a storm of connections or sessions. A client whose credential is rejected is not connected."""
+    yield
+    if fault.rejects_credential:
+        eventually(lambda: deployment.client.send("connected", "client"), "false")
+        # A client that reconnects for each rejection looks connected at most moments.
+        for _ in range(20):
+            time.sleep(0.1)
+            assert deployment.client.send("connected", "client") == "false"
+    yield
+    cost = deployment.cost
+    assert deployment.proxy.open_max <= CONNECTIONS_MAX, f"{deployment.proxy.open_max} connections were open at once"
+    assert cost.connections <= CONNECTIONS_MAX + CONNECTIONS_PER_SECOND * cost.seconds, cost
+    clients = 0 if fault.is_final else len({deployment.client, deployment.reader})
+    # An abandoned attempt to connect can leave a session, until it expires.
+    eventually(lambda: len(deployment.sessions()) <= clients, seconds=2 * deployment.setup.ttl, interval=1)
 
 
 def log_entries(deployment: Deployment, fault: Fault) -> Steps:
@@ -308,8 +371,10 @@ ACTIVITIES: dict[str, Callable[[Deployment, Fault], Steps]] = {
     "waiters": waiters,
     "lock": lock,
     "leader": leader,
+    "observer": observer,
     "ephemeral": ephemeral,
     "registration": registration,
+    "health": health,
     "shards": shards,
     "watch": watch,
     "small_cache": partial(cache, SMALL),
@@ -318,6 +383,7 @@ ACTIVITIES: dict[str, Callable[[Deployment, Fault], Steps]] = {
     "configuration": configuration,
     "writes": writes,
     "requests": requests,
+    "connections": connections,
     "log_entries": log_entries,
 }
 
@@ -355,14 +421,6 @@ def keep_up(deployment: Deployment, fault: Fault, catch_up: Callable[[], None]) 
     for _ in range(5 if fault.delivers else 0):
         eventually(lambda changes=deployment.changes: deployment.changes > changes)
         catch_up()
-
-
-def start_writes(deployment: Deployment, count: int, timeout: int) -> list[str]:
-    paths = [f"{WRITES}/{len(deployment.written) + number}" for number in range(count)]
-    deployment.written += paths
-    for path in paths:
-        deployment.client.send("write", path, timeout * 1000)
-    return paths
 
 
 def results(deployment: Deployment, paths: list[str]) -> set[str]:

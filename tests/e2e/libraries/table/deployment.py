@@ -20,7 +20,7 @@ from support.command_line import Quorate, replace
 from support.polling import TIMEOUT, eventually
 from support.proxy import Proxy
 
-from ..driver import Driver
+from ..driver import TTL, Driver
 from .traffic import Traffic
 
 HOME = "/apps/shop"
@@ -35,6 +35,9 @@ SHARDED = "shop/sharded"
 WATCHED = "/shared/watched"
 SMALL = "/shared/small"
 LARGE = "/shared/large"
+BURST = "/shared/burst"
+# The client may only read this election, whose node does not exist.
+VACANT = "/shared/vacant"
 # Events omit values of more than 1 KiB.
 SIZES = {WATCHED: 0, f"{SMALL}/cert": 0, f"{SMALL}/key": 0, f"{LARGE}/cert": 2000, f"{LARGE}/key": 2000}
 LONG_TTL_MS = 900_000
@@ -56,6 +59,13 @@ class Setup:
     has_small_disk: bool = False
     # Whether a second client, which holds nothing, does the watching and caching.
     has_reader: bool = False
+    # Whether the members reach each other through a proxy too. The client then starts on a follower.
+    has_peer_proxy: bool = False
+    ttl: int = TTL
+    # Whether the client knows only the address of a load balancer.
+    has_one_address: bool = False
+    # Whether a limit on threads can apply to the client.
+    is_limited: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,6 +75,7 @@ class Totals:
     transactions: int
     changes: int
     writes: int
+    connections: int
 
     def __sub__(self, earlier: "Totals") -> "Totals":
         return Totals(**{name: value - getattr(earlier, name) for name, value in vars(self).items()})
@@ -83,11 +94,14 @@ class Deployment:
         self.cost: Totals
         self._values = itertools.count(1)
         self._busy = [f"{LARGE}/status-{number}" for number in range(setup.busy_values)]
+        self.has_burst = False
+        # Held while a fault or a condition has frozen members, so that the other does not resume them.
+        self.freezing = threading.Lock()
         self._start_cluster()
         self._create_team()
 
         self.traffic = Traffic()
-        self.proxy = stack.enter_context(Proxy(self.cluster.ports["client"], self.leader, tap=self.traffic.tap))
+        self.proxy = stack.enter_context(Proxy(self.cluster.ports["client"], self.member, tap=self.traffic.tap))
         self.log = self.cluster.directory / "client.log"
         self._threads = stack.enter_context(ThreadPoolExecutor(8))
         self.client = self._start_client()
@@ -97,6 +111,12 @@ class Deployment:
         with ports_mutex:
             options = "--default-access=deny", f"--session-timeout-max-ms={LONG_TTL_MS}"
             self.cluster = Cluster(self.setup.members, *options)
+        if self.setup.has_peer_proxy:
+            self.peer_proxy = self.stack.enter_context(Proxy(self.cluster.ports["peer"]))
+            addresses = enumerate(zip(self.peer_proxy.endpoints, self.cluster.endpoints), 1)
+            initial = "--initial-cluster=" + ",".join(f"{id}={peer}/{client}" for id, (peer, client) in addresses)
+            for command in self.cluster.commands:
+                command[:] = [initial if str(word).startswith("--initial-cluster") else word for word in command]
         self.data = self.cluster.directory / "1"
         if self.setup.has_small_disk:
             self.data.mkdir()
@@ -110,8 +130,10 @@ class Deployment:
         token = superuser.run("token", "create", "operator").strip()
         superuser.run("role", "grant", "admin", "token:operator")
         # The worst case is a fault of the leader, with the client on it. The operator uses another member.
-        self.leader: int = superuser("cluster", "status")["leader"] - 1
-        endpoint = self.cluster.endpoints[self.leader - 1]
+        self.member: int = superuser("cluster", "status")["leader"] - 1
+        if self.setup.has_peer_proxy:
+            self.member = (self.member + 1) % self.setup.members
+        endpoint = self.cluster.endpoints[self.member - 1]
         self.operator = Quorate([endpoint], token)
         self.channel = self.stack.enter_context(
             grpc.insecure_channel(endpoint, [("grpc.max_reconnect_backoff_ms", 500)])
@@ -126,13 +148,16 @@ class Deployment:
         self.operator.run("role", "grant", "shop", "token:operator")
         self.token = self.cluster.directory / "token"
         self.issue_token("1h")
-        paths = [LOCKS, QUEUE, ELECTION, PRESENCE, WRITES, "/shared", SMALL, LARGE, *SIZES, *self._busy]
+        paths = [LOCKS, QUEUE, ELECTION, PRESENCE, WRITES, "/shared", SMALL, LARGE, BURST, *SIZES, *self._busy]
         creates = [{"create": {"path": path, "data": b"0" if path in SIZES else b""}} for path in paths]
         self.call(self.znodes.Multi, znodes_pb2.MultiRequest(operations=creates))
 
     def _start_client(self) -> Driver:
         log = self.stack.enter_context(self.log.open("a"))
-        return self.stack.enter_context(Driver(self.library, self.proxy.endpoints, token=self.token, log=log))
+        endpoints = [self.proxy.balanced] if self.setup.has_one_address else self.proxy.endpoints
+        options = {"ttl": self.setup.ttl, "is_limited": self.setup.is_limited}
+        driver = Driver(self.library, endpoints, token=self.token, log=log, **options)
+        return self.stack.enter_context(driver)
 
     def issue_token(self, ttl: str) -> None:
         replace(self.token, self.operator.run("token", "create", "shop", f"--ttl={ttl}"))
@@ -157,6 +182,16 @@ class Deployment:
     def delete(self, *paths: str) -> None:
         for path in paths:
             self.call(self.znodes.Delete, znodes_pb2.DeleteRequest(path=path))
+
+    def start_writes(self, count: int, timeout: int) -> list[str]:
+        paths = [f"{WRITES}/{len(self.written) + number}" for number in range(count)]
+        self.written += paths
+        for path in paths:
+            self.client.send("write", path, timeout * 1000)
+        return paths
+
+    def sessions(self) -> list[dict[str, Any]]:
+        return self.operator("session", "list", "--team=shop")["sessions"]
 
     def change(self) -> None:
         """Writes the next number to all watched and cached nodes in one transaction, if the cluster accepts it."""
@@ -188,4 +223,5 @@ class Deployment:
 
     def totals(self) -> Totals:
         zxid = self.get("/").zxid
-        return Totals(time.monotonic(), self.traffic.sent.copy(), zxid, self.changes, len(self.written))
+        sent = self.traffic.sent.copy()
+        return Totals(time.monotonic(), sent, zxid, self.changes, len(self.written), self.proxy.accepted)

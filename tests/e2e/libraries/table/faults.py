@@ -20,6 +20,7 @@ from .deployment import ELECTION, LOCKS, PRESENCE, SERVICE, SHARDED, Deployment,
 
 Steps = Iterator[None]
 SILENCE_SECONDS = 7
+WRITERS = 60
 HOLDINGS = ("lock", "waiters", "leader", "ephemeral", "registration", "shards")
 
 
@@ -41,6 +42,7 @@ class Fault:
     delivers: bool = True
     # Whether the client may read nothing.
     denies: bool = False
+    rejects_credential: bool = False
     # Whether the client starts further activities during the fault.
     starts_more: bool = False
     # Whether a call that waits for a callback may fail.
@@ -49,8 +51,12 @@ class Fault:
     is_idle: bool = False
     # Whether the cluster's state goes back.
     rewinds: bool = False
+    # Whether the cluster still has a session that the client has given up.
+    outlasts_session: bool = False
     # Whether the client has ended for good.
     is_final: bool = False
+    # Whether the client itself gives its locks up.
+    releases_locks: bool = False
 
 
 def nothing(_: Deployment) -> Steps:
@@ -59,19 +65,35 @@ def nothing(_: Deployment) -> Steps:
 
 def killed_member(deployment: Deployment) -> Steps:
     deployment.proxy.pinned = None
-    deployment.cluster.kill(deployment.leader)
+    deployment.cluster.kill(deployment.member)
     yield
 
 
 def frozen_member(deployment: Deployment) -> Steps:
     deployment.proxy.pinned = None
-    with frozen(deployment.cluster.processes[deployment.leader]):
+    with deployment.freezing, frozen(deployment.cluster.processes[deployment.member]):
+        yield
+
+
+def frozen_cluster(deployment: Deployment) -> Steps:
+    """Lasts until the client has given its session up. The cluster may keep that, because its timers stand still."""
+    with deployment.freezing, frozen(*deployment.cluster.processes):
+        eventually(lambda: deployment.client.held(), {})
+        deployment.start_writes(WRITERS, 3 * TTL)
+        time.sleep(TTL / 2)
+    yield
+
+
+def isolated_member(deployment: Deployment) -> Steps:
+    """The client reaches its member, but the other members do not. The member takes some seconds to notice."""
+    deployment.proxy.pinned = None
+    with deployment.peer_proxy.partition(deployment.member):
         yield
 
 
 def cut_off_member(deployment: Deployment) -> Steps:
     deployment.proxy.pinned = None
-    with deployment.proxy.partition(deployment.leader):
+    with deployment.proxy.partition(deployment.member):
         yield
 
 
@@ -160,7 +182,7 @@ def restore(deployment: Deployment) -> Steps:
 
 def paused(deployment: Deployment) -> Steps:
     with frozen(deployment.client.process):
-        eventually(lambda: deployment.operator("session", "list", "--team=shop")["sessions"], [], interval=1)
+        eventually(deployment.sessions, [], interval=1)
     yield
 
 
@@ -184,9 +206,17 @@ def closed(deployment: Deployment) -> Steps:
     yield
 
 
+def closed_after_expiry(deployment: Deployment) -> Steps:
+    next(paused(deployment))
+    # These belong to the client's second session.
+    eventually(lambda: deployment.nodes(ELECTION) and deployment.nodes(PRESENCE))
+    yield from closed(deployment)
+
+
 Outage = partial(Fault, accepts_writes=False, delivers=False)
 FAULTS = {
     "at_rest": Outage(nothing, seconds=2 * TTL, is_idle=True),
+    "at_work": Fault(nothing),
     "blocked_callbacks": Fault(partial(callbacks, "block"), delivers=False, starts_more=True, disturbs_callbacks=True),
     "throwing_callbacks": Fault(partial(callbacks, "throw"), starts_more=True, disturbs_callbacks=True),
     "stuck_job": Fault(stuck_job, takes=("leader",), is_deletion=True),
@@ -195,8 +225,12 @@ FAULTS = {
     "frozen_member": Fault(frozen_member, Setup(members=3)),
     "restore": Fault(restore, seconds=0, takes=HOLDINGS, accepts_writes=False, rewinds=True),
     "cut_off_member": Fault(cut_off_member, Setup(members=3)),
+    "isolated_member": Fault(isolated_member, Setup(members=3, has_peer_proxy=True)),
+    "frozen_cluster": Fault(
+        frozen_cluster, seconds=0, takes=("lock", "leader", "shards"), may_take=HOLDINGS, outlasts_session=True
+    ),
     "silence": Fault(silence),
-    "expired_token": Outage(expired_token, takes=HOLDINGS, denies=True),
+    "expired_token": Outage(expired_token, takes=HOLDINGS, denies=True, rejects_credential=True),
     "distant_link": Fault(distant_link, Setup(change_interval=0.05, busy_values=80), starts_more=True),
     "withdrawn_right": Outage(withdrawn_right, may_take=HOLDINGS, denies=True),
     "throttled": Fault(throttled, accepts_writes=False),
@@ -206,5 +240,6 @@ FAULTS = {
     "paused": Fault(paused, seconds=0, takes=HOLDINGS, accepts_writes=False),
     "crowd": Fault(nothing, Setup(waiters=400), seconds=0),
     "deletion": Fault(deletion, takes=("lock", "leader", "ephemeral", "registration", "shards"), is_deletion=True),
-    "closed": Outage(closed, Setup(locks=480), seconds=0, takes=HOLDINGS, is_final=True),
+    "closed": Outage(closed, Setup(locks=480), seconds=0, takes=HOLDINGS, is_final=True, releases_locks=True),
+    "closed_after_expiry": Outage(closed_after_expiry, seconds=TTL, takes=HOLDINGS, is_final=True),
 }

@@ -11,23 +11,29 @@ import pytest
 from .. import programs
 from . import trial
 from .activities import ACTIVITIES
+from .conditions import CONDITIONS, PAIRED_FAULTS
 from .exceptions import EXPECTED_FAILURES, NOT_APPLICABLE, reason
 from .faults import FAULTS
 
 LIBRARIES = ("go", "java", "python", "rust")
+PAIRS = [f"{fault}+{condition}" for fault in PAIRED_FAULTS for condition in CONDITIONS]
 
 
 def applicable(fault, library):
     return [activity for activity in ACTIVITIES if not reason(NOT_APPLICABLE, fault, library, activity)]
 
 
-def pairs():
-    """Returns all faults with all libraries, or with $TABLE_SEED one fault for each library."""
-    everything = [pair for pair in itertools.product(FAULTS, LIBRARIES) if applicable(*pair)]
+def possible(faults, libraries):
+    return [each for each in itertools.product(faults, libraries) if applicable(*each)]
+
+
+def sample():
+    """Returns all trials, or with $TABLE_SEED one fault for each library, and a few pairs."""
     if not (seed := os.environ.get("TABLE_SEED")):
-        return everything
+        return possible([*FAULTS, *PAIRS], LIBRARIES)
     chooser = random.Random(seed)
-    return [chooser.choice([pair for pair in everything if pair[1] == library]) for library in LIBRARIES]
+    singles = [chooser.choice(possible(FAULTS, [library])) for library in LIBRARIES]
+    return singles + chooser.sample(possible(PAIRS, LIBRARIES), int(os.environ.get("TABLE_PAIRS", "2")))
 
 
 def cell(*names):
@@ -55,7 +61,7 @@ def trials(request):
 
 
 @pytest.mark.parametrize(
-    ("fault", "library", "activity"), [cell(*pair, activity) for pair in pairs() for activity in applicable(*pair)]
+    ("fault", "library", "activity"), [cell(*each, activity) for each in sample() for activity in applicable(*each)]
 )
 def test_cell(trials, fault, library, activity):
     if error := trials[fault, library].exception():
@@ -67,5 +73,5 @@ def test_cell(trials, fault, library, activity):
 def test_each_exception_names_cells_and_a_reason():
     for *patterns, why in NOT_APPLICABLE + EXPECTED_FAILURES:
         assert why
-        for pattern, names in zip(patterns, (FAULTS, LIBRARIES, ACTIVITIES), strict=True):
+        for pattern, names in zip(patterns, ([*FAULTS, *CONDITIONS, *PAIRS], LIBRARIES, ACTIVITIES), strict=True):
             assert pattern == "*" or set(pattern.split()) <= set(names)

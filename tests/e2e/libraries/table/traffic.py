@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from quorate.v1 import session_pb2
 from support.proxy import Direction
 
-from ..driver import TTL
+from ..driver import LONG_TTL, TTL
 
 PREFACE_BYTES = 24
 FRAME_HEADER_BYTES = 9
@@ -76,7 +76,8 @@ def opens_session(message: bytes) -> bool:
         connect = session_pb2.ClientFrame.FromString(message).connect
     except DecodeError:
         return False
-    return connect.timeout_ms == TTL * 1000 or bool(connect.resume.session_id and connect.resume.password)
+    is_new = connect.timeout_ms in (TTL * 1000, LONG_TTL * 1000)
+    return is_new or bool(connect.resume.session_id and connect.resume.password)
 
 
 def take(buffer: bytearray, size: int) -> bytes:

@@ -1,15 +1,17 @@
-"""Takes one client with all its activities through one fault."""
+"""Takes one client with all its activities through one fault, which may be paired with a standing condition."""
 
 import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 
 from support.cluster import tails
 
 from ..driver import TTL
 from . import activities
+from .conditions import CONDITIONS, Condition
 from .deployment import Deployment
 from .faults import FAULTS
 
@@ -19,7 +21,9 @@ starting = threading.Semaphore(2)
 
 def run(library: str, fault_name: str, names: list[str]) -> dict[str, str | None]:
     """Returns each activity's failure, or None. An exception means that the trial could not test them."""
-    fault = FAULTS[fault_name]
+    first, _, second = fault_name.partition("+")
+    fault = FAULTS[first]
+    condition = CONDITIONS[second] if second else Condition()
     failures: dict[str, str | None] = dict.fromkeys(names)
 
     def advance(name: str, when: str) -> None:
@@ -33,7 +37,7 @@ def run(library: str, fault_name: str, names: list[str]) -> dict[str, str | None
 
     with ThreadPoolExecutor(len(names)) as threads, ExitStack() as stack:
         with starting:
-            deployment = Deployment(stack, library, fault.setup)
+            deployment = Deployment(stack, library, replace(fault.setup, **condition.setup))
             steps = {name: activities.ACTIVITIES[name](deployment, fault) for name in names}
             for activity in steps.values():
                 next(activity)
@@ -43,14 +47,17 @@ def run(library: str, fault_name: str, names: list[str]) -> dict[str, str | None
             time.sleep(TTL / 2)
         stop_changing = deployment.repeat(lambda: fault.is_idle or deployment.change(), fault.setup.change_interval)
 
-        before = deployment.totals()
-        with contextmanager(fault.inject)(deployment):
-            checks = threads.map(lambda name: advance(name, "during"), names)
-            time.sleep(fault.seconds)
-            list(checks)
-            # Caches must then catch up without a further change that would prompt them.
-            stop_changing()
-            deployment.cost = deployment.totals() - before
+        with contextmanager(condition.hold)(deployment):
+            before = deployment.totals()
+            if "health" in names:
+                activities.report_recovery(deployment)
+            with contextmanager(fault.inject)(deployment):
+                checks = threads.map(lambda name: advance(name, "during"), names)
+                time.sleep(fault.seconds)
+                list(checks)
+                # Caches must then catch up without a further change that would prompt them.
+                stop_changing()
+                deployment.cost = deployment.totals() - before
         if fault.is_idle:
             deployment.change()
         print(f"{fault_name}-{library}: {deployment.cost}")
