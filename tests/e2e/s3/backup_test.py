@@ -3,8 +3,10 @@
 import os
 import random
 import re
+import shutil
 import signal
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -127,6 +129,47 @@ def test_two_jobs_write_side_by_side(cli, stack, work):
     assert "another job" in (work / "second.log").read_text()
     assert (first.poll(), second.poll()) == (None, None)
     assert cli("backup", "verify", "--from", LOCATION)["gaps"] == 0
+
+
+@pytest.mark.usefixtures("faulty_store")
+def test_a_job_exits_when_its_credentials_expire(cli, stack, work):
+    job = start_job(cli, stack, work / "backup.log", LOCATION)
+    eventually(lambda: reported(cli))
+    (work / "expired").touch()
+    write(cli)
+    assert job.wait(TIMEOUT) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("faulty_store")
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_slow_listing_admits_no_log_of_a_rolled_back_cluster(bucket, stack, work, is_busy):
+    cluster, location = stack.enter_context(Cluster(1)), "s3://backups/list-slow"
+    cli, data = cluster.cli, cluster.directory / "1"
+    eventually(lambda: cli("cluster", "status").get("unique_id"))
+    cluster.kill(0, signal.SIGTERM)
+    shutil.copytree(data, work / "old", ignore=shutil.ignore_patterns("*.sock"))
+    cluster.restart(0)
+    for _ in range(2):
+        write(cli)
+        back_up(cli, location)
+    cluster.kill(0)
+    shutil.rmtree(data)
+    shutil.move(work / "old", data)
+    cluster.restart(0)
+    for _ in range(18):
+        cli.run("put", "/other", "-", stdin="x" * (1_000_000 if is_busy else 1))
+    files = Bucket(bucket).files("list-slow")
+
+    (work / "list-slow").touch()
+    job = start_job(cli, stack, work / "backup.log", location)
+    time.sleep(5)  # the duration of the listing
+    if is_busy:
+        (work / "list-slow").unlink()
+    else:
+        job.terminate()
+    assert job.wait(TIMEOUT) == (4 if is_busy else 0)
+    assert Bucket(bucket).files("list-slow") == files
 
 
 @pytest.mark.usefixtures("faulty_store")

@@ -31,6 +31,8 @@ class FaultyStore(BaseHTTPRequestHandler):
             if switch[1] != "slow":
                 return (403, "AccessDenied") if switch[1] == "denied" else (500, "InternalError")
             time.sleep(0.1)
+        if Path("expired").exists():
+            return 400, "ExpiredToken"
         is_conditional = "If-None-Match" in self.headers
         if "conflicts" in self.path and self.path.endswith(".qlog") and is_conditional and self.path not in conflicted:
             conflicted.add(self.path)

@@ -33,6 +33,9 @@ pub enum Cause {
     /// A server or a store does not respond. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
+    /// A store no longer knows the credentials. They come from the environment, so only a new process has others.
+    #[error("{0}")]
+    Credentials(String),
     /// Any other failure, such as damaged data or a violation of ZooKeeper's protocol.
     #[error("{0}")]
     Other(String),
@@ -109,12 +112,17 @@ impl Error {
         Error { hint: Some(hint.into()), ..self }
     }
 
-    /// Turns any failure but a conflict into an outage, for a request that is worth repeating even if it was denied.
+    /// Turns a failure into an outage unless it is final, for a request that is worth repeating even if it was denied.
     pub(crate) fn retryable(self) -> Error {
-        if self.is_conflict() {
+        if self.is_final() {
             return self;
         }
         Error { hint: self.hint.clone(), ..Error::unavailable(self.to_string()) }
+    }
+
+    /// Returns whether a backup job must exit, even if only a check has failed.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(*self.cause, Cause::Conflict(_) | Cause::Credentials(_))
     }
 
     pub(crate) fn is_conflict(&self) -> bool {

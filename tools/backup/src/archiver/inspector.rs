@@ -112,7 +112,7 @@ impl Inspector {
     /// Waits for the next finding.
     ///
     /// # Errors
-    /// A conflict if another job has encrypted the backup or changed its keys.
+    /// A conflict if another job has encrypted the backup or changed its keys. Also if the credentials have ended.
     ///
     /// # Cancel safety
     /// Cancel safe: no finding is lost.
@@ -171,7 +171,7 @@ impl Inspector {
                 Finding::Intact
             }
             Ok(Condition::Lost(problem)) => Finding::Lost(problem),
-            Err(failure) if failure.is_conflict() => return Err(failure),
+            Err(failure) if failure.is_final() => return Err(failure),
             Err(failure) if failure.is_unavailable() => self.unknown(&failure.to_string()),
             Err(failure) => Finding::Unusable(failure),
         })

@@ -61,6 +61,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
 /// If the survey takes longer than this, the archiver stores the log without it, and takes a snapshot.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a full buffer waits for the survey. Members retain at least a minute of their log by default.
+const FULL_BUFFER_WAIT: Duration = Duration::from_secs(20);
 /// How long a stopping job inspects the store. Its successor cannot read the log meanwhile.
 const LAST_INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between snapshots that replace lost files. The pause doubles while the store keeps losing files,
@@ -162,7 +164,7 @@ struct Pending {
     mark: Option<v1::LogMark>,
     /// When to repeat an upload that has failed.
     retry_at: Option<Instant>,
-    /// Whether the entries arrived before the cluster's history was compared with the backup's.
+    /// Whether the entries arrived during the survey, which may show that they belong to another history.
     is_unchecked: bool,
 }
 
@@ -225,10 +227,6 @@ impl<'a> Archiver<'a> {
                 _ = &mut stop => return Ok(()),
             }
             let ended = self.archive(&mut stop).await;
-            // The entries may be of another history than the backup's.
-            if self.pending.is_unchecked && ended.as_ref().is_err_and(Error::is_conflict) {
-                return ended;
-            }
             let stored = self.store_pending().await;
             ended.and(stored)?;
             self.announce_end().await?;
@@ -435,10 +433,14 @@ impl<'a> Archiver<'a> {
             }
             if self.pending.bytes >= PENDING_MAX {
                 if self.survey.is_running() {
+                    let survey = tokio::select! {
+                        survey = timeout(FULL_BUFFER_WAIT, self.survey.result()) => survey,
+                        _ = &mut *stop => return Ok(FollowEnd::Done),
+                    };
                     self.survey.abort().await;
-                    self.finish_survey(Err(Error::unavailable(
-                        "the log arrives faster than the store responds",
-                    )))?;
+                    let late = |_| Err(Error::unavailable("the log arrives faster than the store responds"));
+                    self.finish_survey(survey.unwrap_or_else(late))?;
+                    return Ok(FollowEnd::Restart);
                 }
                 self.flush().await?;
             }
@@ -461,6 +463,7 @@ impl<'a> Archiver<'a> {
     /// Records a gap in the archived log and schedules a new snapshot.
     async fn record_gap(&mut self, gap_cause: &str) -> Result {
         self.store_pending().await?;
+        self.pending = Pending::default();
         self.next = None;
         // A snapshot in progress may be from before the gap.
         self.download.abort().await;
@@ -505,8 +508,7 @@ impl<'a> Archiver<'a> {
 
     /// Returns when the buffered entries must be flushed, or `None` if there are none.
     fn due(&self) -> Option<Instant> {
-        // The survey may show that the entries belong to another history.
-        if self.survey.is_running() {
+        if self.pending.is_unchecked {
             return None;
         }
         let zxid = self.pending.mark.as_ref().map(|mark| mark.zxid);
@@ -515,10 +517,10 @@ impl<'a> Archiver<'a> {
         self.pending.retry_at.or(self.pending.since.map(|since| since + wait))
     }
 
-    /// Writes the buffered entries to the store. On failure they stay buffered.
+    /// Writes the buffered entries to the store. They stay buffered on failure, and while they are unchecked.
     async fn store_pending(&mut self) -> Result {
         let Pending { entries, first, through, mark, since, .. } = &self.pending;
-        if since.is_none() {
+        if since.is_none() || self.pending.is_unchecked {
             return Ok(());
         }
         let entry_time_ms =

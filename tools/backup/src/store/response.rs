@@ -5,7 +5,7 @@
 
 use quorate_core::text::human::root_cause;
 
-use crate::Error;
+use crate::{Cause, Error};
 
 /// What is known about a failed request.
 pub struct Response {
@@ -59,12 +59,15 @@ impl Response {
             (Some(301), _) | (_, "AuthorizationHeaderMalformed") => {
                 Error::other(message).with_hint("set AWS_REGION to the bucket's region")
             }
-            (Some(401 | 403), _) | (_, "ExpiredToken" | "InvalidToken") => Error::other(format!(
-                "{action}: credentials are missing, invalid or not authorized for this bucket ({detail})"
-            ))
-            .with_hint(
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
-            ),
+            (Some(401 | 403), _) | (_, "ExpiredToken" | "InvalidToken") => {
+                let message =
+                    format!("{action}: credentials are missing, invalid or not authorized for this bucket ({detail})");
+                // A right may be restored while the job runs.
+                let lacks_right = self.status == Some(403) && !matches!(code, Some("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken"));
+                Error::from(if lacks_right { Cause::Other(message) } else { Cause::Credentials(message) }).with_hint(
+                    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
+                )
+            }
             (None | Some(408 | 409 | 412 | 429 | 500 | 502..), _) => Error::unavailable(message),
             (Some(_), _) => Error::other(message),
         }
