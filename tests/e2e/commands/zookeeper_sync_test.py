@@ -89,6 +89,18 @@ def test_instances_follow_their_nodes(sync):
     sync.expect({})
 
 
+def test_a_full_quota_keeps_no_instance_in_service(sync):
+    sync.register("web/a", 1)
+    sync.register("web/b", 2)
+    sync.start()
+    sync.expect({"127.0.0.1:1": "passing", "127.0.0.1:2": "passing"})
+    sync.cli.run("quota", "set", f"/quorate/registry/{sync.name}", "--bytes=1")
+    # The record of this successor is longer, as is any record after an upgrade from release 0.9.0.
+    sync.register("web/a-longer-name", 1)
+    sync.cli.run("put", f"/{sync.name}/web/b", json.dumps({"address": "127.0.0.1", "port": 2, "enabled": False}))
+    sync.expect({"127.0.0.1:1": "passing", "127.0.0.1:2": "critical"})
+
+
 def test_each_node_through_which_a_stranger_can_add_an_address_is_reported(sync):
     sync.register("web/a", 1)
     nodes = [f"/{sync.name}{below}" for below in ("", "/web", "/web/a")]

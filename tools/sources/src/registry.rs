@@ -63,6 +63,24 @@ fn is_draining(entry: &Entry) -> bool {
     matches!(entry.instance.mode, Mode::Draining { .. })
 }
 
+/// An instance's path, its stored entry, and its new record unless it is deleted.
+type Write<'a> = (String, &'a Entry, Option<Instance>);
+
+/// Keeps the stored generation and the syncer's own metadata, which records of release 0.9.0 lack. Returns `None` if
+/// nothing else changes.
+fn without_bookkeeping((path, entry, mut instance): Write<'_>) -> Option<Write<'_>> {
+    if let Some(instance) = &mut instance {
+        instance.generation = entry.instance.generation;
+        for key in [source::ORIGINAL_ID_KEY, source::WEIGHT_KEY] {
+            instance.metadata.remove(key);
+            instance
+                .metadata
+                .extend(entry.instance.metadata.get(key).map(|value| (key.into(), value.clone())));
+        }
+    }
+    (instance.as_ref() != Some(&entry.instance)).then_some((path, entry, instance))
+}
+
 /// Services that may have changed in the registry.
 type Changed = (Vec<ServiceName>, Extent);
 
@@ -203,20 +221,31 @@ impl<'a> Registry<'a> {
         let order = if is_stale { [&removed, &changed] } else { [&changed, &removed] };
         let mut outcome = Ok(removed.len());
         for batch in order.into_iter().flat_map(|writes| writes.chunks(BATCH_MAX)) {
-            let mut transaction = self.transaction();
-            for (path, entry, instance) in batch {
-                transaction = transaction.guard_modified(path, entry.changed);
-                transaction = match instance {
-                    Some(instance) => transaction.set(path, instance.encode()),
-                    None => transaction.delete(path),
-                };
-            }
-            outcome = transaction.await.and(outcome);
+            let written = match self.write(batch).await {
+                // A full quota admits a change of status only if the rest of the record does not grow.
+                Err(error) if error.kind() == ErrorKind::QuotaExceeded => {
+                    self.write(&Vec::from_iter(batch.iter().cloned().filter_map(without_bookkeeping))).await
+                }
+                written => written,
+            };
+            outcome = written.and(outcome);
             if is_stale && outcome.is_err() {
                 break;
             }
         }
         outcome
+    }
+
+    async fn write(self, writes: &[Write<'_>]) -> Result<()> {
+        let mut transaction = self.transaction();
+        for (path, entry, instance) in writes {
+            transaction = transaction.guard_modified(path, entry.changed);
+            transaction = match instance {
+                Some(instance) => transaction.set(path, instance.encode()),
+                None => transaction.delete(path),
+            };
+        }
+        transaction.await.map(drop)
     }
 
     /// Returns whether a team has this name.

@@ -112,8 +112,11 @@ pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     }
     if is_same_process {
         merged.load = stored.load;
-        // A change of the weight in the source is a later decision than an operator's.
-        if desired.metadata.get(WEIGHT_KEY) == stored.metadata.get(WEIGHT_KEY) {
+        // A change of the weight in the source is a later decision than an operator's. Without a generation, the
+        // stored weight is the source's earlier one.
+        if desired.generation == stored.generation
+            && desired.metadata.get(WEIGHT_KEY) == stored.metadata.get(WEIGHT_KEY)
+        {
             merged.weight = stored.weight;
         }
     }
