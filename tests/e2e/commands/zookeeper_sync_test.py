@@ -94,7 +94,10 @@ def test_a_full_quota_keeps_no_instance_in_service(sync):
     sync.register("web/b", 2)
     sync.start()
     sync.expect({"127.0.0.1:1": "passing", "127.0.0.1:2": "passing"})
-    sync.cli.run("quota", "set", f"/quorate/registry/{sync.name}", "--bytes=1")
+    quota = ["quota", "set", f"/quorate/registry/{sync.name}"]
+    sync.cli.run(*quota, "--bytes=1")
+    # The leader removes no source while a quota keeps it from marking another one as stale.
+    sync.stack.callback(sync.cli.run, *quota, "--bytes=1MiB")
     # The record of this successor is longer, as is any record after an upgrade from release 0.9.0.
     sync.register("web/a-longer-name", 1)
     sync.cli.run("put", f"/{sync.name}/web/b", json.dumps({"address": "127.0.0.1", "port": 2, "enabled": False}))
