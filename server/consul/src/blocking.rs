@@ -15,8 +15,8 @@ use quorate_core::kv::session::CLIENT_ADDRESS;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
 use quorate_discovery::Directory;
-use quorate_discovery::directory::followers::Follower;
 use quorate_discovery::directory::pacing::{Api, DELAY_MAX};
+use quorate_discovery::directory::subscribers::Subscriber;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -279,7 +279,7 @@ async fn until_stale(call: &Call<'_>) -> Result<(), Failure> {
 /// Notifies of the changes that may affect a query.
 enum Changes {
     Service(watch::Receiver<Arc<Service>>),
-    Namespace(Follower),
+    Namespace(Subscriber),
 }
 
 impl Changes {
@@ -287,9 +287,9 @@ impl Changes {
         match query.service() {
             Some(name) => Changes::Service(directory.subscribe(name)),
             None => {
-                let mut follower = directory.follower();
-                follower.follow_namespace(&query.namespace);
-                Changes::Namespace(follower)
+                let mut subscriber = directory.subscriber();
+                subscriber.follow_namespace(&query.namespace);
+                Changes::Namespace(subscriber)
             }
         }
     }
@@ -298,9 +298,9 @@ impl Changes {
     async fn next(&mut self) {
         let is_open = match self {
             Changes::Service(service) => service.changed().await.is_ok(),
-            Changes::Namespace(follower) => {
-                follower.changed().await;
-                follower.take();
+            Changes::Namespace(subscriber) => {
+                subscriber.changed().await;
+                subscriber.take();
                 true
             }
         };

@@ -268,10 +268,10 @@ impl v1::registry_server::Registry for RegistryService {
         directory.check_access(&directory.service(&name), &identities).map_err(to_status)?;
         let filter = message.filter.unwrap_or_default().into();
         let shared = self.snapshots.get_or_create(name.clone(), SharedSnapshot::default);
-        let follower = ServiceWatch::new(directory, name, filter, identities, since, shared);
-        let updates = futures_util::stream::unfold(follower, |mut follower| async move {
-            let update = follower.next().await?;
-            Some((update.map_err(to_status), follower))
+        let subscriber = ServiceWatch::new(directory, name, filter, identities, since, shared);
+        let updates = futures_util::stream::unfold(subscriber, |mut subscriber| async move {
+            let update = subscriber.next().await?;
+            Some((update.map_err(to_status), subscriber))
         });
         Ok(streaming_replies(updates, Backlog::default()))
     }

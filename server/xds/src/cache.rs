@@ -19,8 +19,8 @@ use quorate_core::registry::Service;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
 use quorate_discovery::Directory;
-use quorate_discovery::directory::followers::{Follower, differ_only_in_loads};
 use quorate_discovery::directory::readers::Readers;
+use quorate_discovery::directory::subscribers::{Subscriber, differ_only_in_loads};
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -298,7 +298,7 @@ pub struct ClientCache {
     /// The registry.
     pub directory: Directory,
     /// Follows each service and namespace that was read for the client. Changes wait there until the client is ready.
-    pub follower: Follower,
+    pub subscriber: Subscriber,
     identities: Vec<Identity>,
     /// The client's properties.
     pub client: ClientInfo,
@@ -315,7 +315,7 @@ impl ClientCache {
     pub fn new(shared: Cache, directory: Directory, identities: Vec<Identity>) -> ClientCache {
         ClientCache {
             shared,
-            follower: directory.follower_ignoring_loads(),
+            subscriber: directory.subscriber_ignoring_loads(),
             directory,
             identities,
             client: ClientInfo::default(),
@@ -361,7 +361,7 @@ impl ClientCache {
 
     /// Returns the names of all services that wildcard subscriptions [cover](Self::covers).
     pub fn covered_services(&mut self) -> BTreeSet<ServiceName> {
-        self.namespaces.iter().for_each(|namespace| self.follower.follow_namespace(namespace));
+        self.namespaces.iter().for_each(|namespace| self.subscriber.follow_namespace(namespace));
         let services = self.namespaces.iter().flat_map(|namespace| self.directory.services_in(namespace));
         services.map(|service| service.name().clone()).collect()
     }
@@ -370,7 +370,7 @@ impl ClientCache {
     /// yields a snapshot without instances.
     pub fn snapshot(&mut self, name: &ServiceName) -> Snapshot {
         let mut snapshot = self.snapshots.get(name).cloned().unwrap_or_else(|| {
-            self.follower.follow(name);
+            self.subscriber.follow(name);
             let snapshot = self.load(name);
             self.snapshots.insert(name.clone(), snapshot.clone());
             snapshot

@@ -9,8 +9,8 @@ use std::time::Duration;
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::registry::ServiceName;
-use quorate_discovery::directory::followers::ChangedServices;
 use quorate_discovery::directory::pacing::Api;
+use quorate_discovery::directory::subscribers::ChangedServices;
 use quorate_frontends::xds_clients::ClientHandle;
 use quorate_grpc::caller::to_status;
 use tokio::time::{Instant, sleep_until};
@@ -148,10 +148,10 @@ impl<V: Variant> XdsStream<V> {
                     }
                     None => return Ok(None),
                 },
-                () = self.cache.follower.changed(), if self.paused_until.is_none() => {}
+                () = self.cache.subscriber.changed(), if self.paused_until.is_none() => {}
                 () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
             }
-            // A change, or a round of the pacer, wakes all followers of a service at once.
+            // A change, or a round of the pacer, wakes all subscribers of a service at once.
             self.cache.directory.fan_out().admit(UPDATE_WEIGHT).await;
         }
     }
@@ -162,7 +162,7 @@ impl<V: Variant> XdsStream<V> {
 
     /// Moves to the newest state.
     fn apply_pending(&mut self) {
-        let pending = self.cache.follower.take();
+        let pending = self.cache.subscriber.take();
         // Only the state that the client has now can show which of its rings are about to change their size.
         let mut previous = Vec::new();
         if self.cache.client.has(Limitation::ResizesEarly) {
@@ -573,7 +573,7 @@ impl<V: Variant> XdsStream<V> {
             }
             resources.push((name, resource));
         }
-        // A change that leaves the endpoints as they are, such as one of metadata, still wakes every follower.
+        // A change that leaves the endpoints as they are, such as one of metadata, still wakes every subscriber.
         if let Some(name) = first_examined.filter(|_| changed.is_empty()) {
             self.charge_pacer(&name, 0);
         }

@@ -1,6 +1,6 @@
-//! Lets the followers of a change run a few at a time, so that other requests do not queue behind all of them.
+//! Lets the subscribers of a change run a few at a time, so that other requests do not queue behind all of them.
 //!
-//! A worker runs its tasks in order, and a write needs it several times. A follower that waits here is not in the
+//! A worker runs its tasks in order, and a write needs it several times. A subscriber that waits here is not in the
 //! worker's queue. It also reads the service later, and so often gets several changes in one update.
 //!
 //! A semaphore would not do: a stream whose client stops reading is no longer polled, and would keep its permit.
@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
-/// The weight of the followers that run together on each worker thread. Smaller batches poll the sockets more often.
+/// The weight of the subscribers that run together on each worker thread. Smaller batches poll the sockets more often.
 const BATCH_WEIGHT: usize = 16;
-/// A batch has at least one in this many waiting followers, so that busy workers do not delay a long queue for long.
+/// A batch has at least one in this many waiting subscribers, so that busy workers do not delay a long queue for long.
 const BATCH_DIVISOR: usize = 128;
 
-/// The followers that wait to send an update, in order of arrival. Each stream has at most one entry.
+/// The subscribers that wait to send an update, in order of arrival. Each stream has at most one entry.
 #[derive(Debug, Default)]
 pub struct FanOut {
     waiting: Mutex<VecDeque<(usize, oneshot::Sender<()>)>>,
@@ -24,7 +24,7 @@ pub struct FanOut {
 }
 
 impl FanOut {
-    /// Waits until a follower that has noticed a change may read the service and send its update. `weight` is
+    /// Waits until a subscriber that has noticed a change may read the service and send its update. `weight` is
     /// the cost of that, in small updates.
     pub async fn admit(&self, weight: usize) {
         let (sender, admitted) = oneshot::channel();
@@ -45,16 +45,16 @@ impl FanOut {
         }
     }
 
-    /// Admits the next batch, and returns whether any followers were waiting.
+    /// Admits the next batch, and returns whether any subscribers were waiting.
     fn admit_batch(&self, budget: usize) -> bool {
         let mut waiting = self.waiting.lock();
         let count_min = waiting.len() / BATCH_DIVISOR;
         let mut count = 0;
         let mut spent = 0;
         while (spent < budget || count < count_min)
-            && let Some((weight, follower)) = waiting.pop_front()
+            && let Some((weight, subscriber)) = waiting.pop_front()
         {
-            _ = follower.send(());
+            _ = subscriber.send(());
             count += 1;
             spent += weight;
         }
@@ -82,33 +82,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_task_does_not_wait_for_all_followers() {
+    async fn another_task_does_not_wait_for_all_subscribers() {
         const FOLLOWERS: usize = 1000;
         let (fan_out, _task) = start();
         let served = Arc::new(AtomicUsize::new(0));
-        let mut followers = JoinSet::new();
+        let mut subscribers = JoinSet::new();
         for _ in 0..FOLLOWERS {
             let fan_out = fan_out.clone();
             let served = served.clone();
-            followers.spawn(async move {
+            subscribers.spawn(async move {
                 fan_out.admit(1).await;
                 served.fetch_add(1, Ordering::Relaxed);
             });
         }
-        followers.join_next().await;
+        subscribers.join_next().await;
         let counter = served.clone();
         let served_earlier = tokio::spawn(async move { counter.load(Ordering::Relaxed) });
         assert!(served_earlier.await.expect("the task returns") < FOLLOWERS / 2);
-        followers.join_all().await;
+        subscribers.join_all().await;
         assert_eq!(served.load(Ordering::Relaxed), FOLLOWERS);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_followers_do_not_block_the_others() {
+    async fn stalled_subscribers_do_not_block_the_others() {
         let (fan_out, _task) = start();
         let mut stalled = Vec::from_iter((0..4 * BATCH_WEIGHT).map(|_| Box::pin(fan_out.admit(1))));
-        for follower in &mut stalled {
-            assert_eq!(follower.now_or_never(), None);
+        for subscriber in &mut stalled {
+            assert_eq!(subscriber.now_or_never(), None);
         }
         let admitted = tokio::time::timeout(std::time::Duration::from_secs(1), fan_out.admit(1));
         assert!(admitted.await.is_ok());

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quorate_core::registry::Service;
 
 use super::Directory;
-use super::followers::Follower;
+use super::subscribers::Subscriber;
 
 /// One task's position in the registry's changes.
 #[derive(Default)]
-pub(crate) struct ChangeFeed(Option<Follower>);
+pub(crate) struct ChangeFeed(Option<Subscriber>);
 
 /// The current versions of services, sorted by name.
 pub(crate) enum Changed {
@@ -26,7 +26,7 @@ impl ChangeFeed {
         if !directory.refresh_if_watching() {
             return Changed::Only(Vec::new());
         }
-        if let Some(changed) = self.0.as_ref().map(Follower::take).filter(|changed| !changed.is_all) {
+        if let Some(changed) = self.0.as_ref().map(Subscriber::take).filter(|changed| !changed.is_all) {
             return Changed::Only(changed.services.iter().map(|name| directory.service(name)).collect());
         }
         self.0.get_or_insert_with(|| directory.follow_all());

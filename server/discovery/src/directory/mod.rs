@@ -16,11 +16,11 @@ mod addresses;
 mod aliases;
 pub mod fan_out;
 pub(crate) mod feed;
-pub mod followers;
 pub mod pacing;
 pub mod readers;
 mod rings;
 mod shards;
+pub mod subscribers;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -55,9 +55,9 @@ pub use self::aliases::Found;
 use self::addresses::Addresses;
 use self::aliases::Aliases;
 use self::fan_out::FanOut;
-use self::followers::{Change, Followers};
 use self::pacing::Pacer;
 use self::readers::Readers;
+use self::subscribers::{Change, Subscribers};
 use crate::restore_grace::{Grace, RestorePoint};
 
 /// Maximum number of watch events taken in one batch.
@@ -89,7 +89,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Inner {
-    followers: Arc<Mutex<Followers>>,
+    subscribers: Arc<Mutex<Subscribers>>,
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
     aliases: Aliases,
@@ -119,7 +119,7 @@ struct Subscription {
 impl Default for Inner {
     fn default() -> Inner {
         Inner {
-            followers: Arc::default(),
+            subscribers: Arc::default(),
             registry_watch: None,
             catalog: Catalog::default(),
             aliases: Aliases::default(),
@@ -246,7 +246,7 @@ impl Directory {
         &self.shared.pacer
     }
 
-    /// Returns the queue in which followers wait to send an update.
+    /// Returns the queue in which subscribers wait to send an update.
     pub fn fan_out(&self) -> &FanOut {
         &self.shared.fan_out
     }
@@ -416,7 +416,7 @@ impl Inner {
         }
         self.registry_watch = Some(RegistryWatch { watcher, reader });
         self.settle();
-        self.followers.lock().notify_all();
+        self.subscribers.lock().notify_all();
         // Services that were deleted meanwhile are reported as empty.
         for (name, subscription) in &self.subscriptions {
             if self.catalog.service(name).is_none() {
@@ -462,7 +462,7 @@ impl Inner {
             if let Some(addresses) = &mut self.addresses {
                 addresses.update(&old, &delta);
             }
-            self.followers.lock().notify(service.name(), Change::between(&old, &service, &delta));
+            self.subscribers.lock().notify(service.name(), Change::between(&old, &service, &delta));
             if let Some(subscription) = self.subscriptions.get_mut(service.name()) {
                 // Without subscribers, it would only keep old versions and their rings in memory.
                 if subscription.now.send(service.clone()).is_err() {

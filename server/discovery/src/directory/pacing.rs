@@ -1,8 +1,8 @@
-//! Spreads the updates of a service that has many followers and changes rapidly.
+//! Spreads the updates of a service that has many subscribers and changes rapidly.
 //!
-//! One registration causes an update for each follower, so a large deploy would starve other requests. Each service
-//! therefore has a budget of bytes for each second. Beyond it, a follower waits for a later *round*, and then gets all
-//! changes in one update. The followers of a round see the same version, which is encoded once. A round lasts as long
+//! One registration causes an update for each subscriber, so a large deploy would starve other requests. Each service
+//! therefore has a budget of bytes for each second. Beyond it, a subscriber waits for a later *round*, and then gets all
+//! changes in one update. The subscribers of a round see the same version, which is encoded once. A round lasts as long
 //! as the budget needs to pay for its updates, so small updates wait for short rounds.
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use quorate_core::registry::ServiceName;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
-/// The longest wait of a follower.
+/// The longest wait of a subscriber.
 pub const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The longest round.
 const ROUND_MAX: Duration = Duration::from_millis(200);
@@ -25,12 +25,12 @@ const BURST: Duration = Duration::from_millis(400);
 const BYTES_PER_SECOND: usize = 64 << 20;
 /// Waking a stream and writing to its socket take as long as sending this many bytes.
 const WRITE_BYTES: usize = 8 << 10;
-/// The same for an API whose followers each make a new request, or compute more than they charge.
+/// The same for an API whose subscribers each make a new request, or compute more than they charge.
 const REQUEST_BYTES: usize = 64 << 10;
 /// A byte of a ring or of xDS endpoints counts this many times, because each update repeats the whole service.
 const REPEATED_WEIGHT: usize = 8;
 
-/// The API of a follower. Each has its own budgets, so that a costly one does not delay the others.
+/// The API of a subscriber. Each has its own budgets, so that a costly one does not delay the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Api {
     /// `Registry.WatchService`.

@@ -1,7 +1,7 @@
 //! Decides whether a caller may read a whole service, at a cost that does not grow with the service.
 //!
 //! Nearly all instances of a service have the same ACL and the same rules. One of each kind is found once for each
-//! version, and each follower is checked only against those. The next version examines only those and its changes.
+//! version, and each subscriber is checked only against those. The next version examines only those and its changes.
 
 use std::sync::{Arc, Weak};
 

@@ -114,7 +114,7 @@ fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
 }
 
 #[test]
-fn a_follower_that_ignores_loads_misses_nothing_else() {
+fn a_subscriber_that_ignores_loads_misses_nothing_else() {
     let mut fixture = Fixture::new();
     let instance = |load| Instance { load: Some(load), ..Instance::new("a", "10.0.0.1", 80) };
     let create = |path, data| {
@@ -123,14 +123,15 @@ fn a_follower_that_ignores_loads_misses_nothing_else() {
     };
     fixture.register(&instance(0));
     fixture.refresh();
-    let followers = [false, true].map(|ignores_loads| {
-        let mut follower = followers::Follower::new(fixture.directory.followers.clone(), ignores_loads);
-        follower.follow(&fixture.orders);
-        follower
+    let subscribers = [false, true].map(|ignores_loads| {
+        let mut subscriber =
+            subscribers::Subscriber::new(fixture.directory.subscribers.clone(), ignores_loads);
+        subscriber.follow(&fixture.orders);
+        subscriber
     });
     let notified = |fixture: &mut Fixture| {
         fixture.refresh();
-        followers.each_ref().map(|follower| !follower.take().services.is_empty())
+        subscribers.each_ref().map(|subscriber| !subscriber.take().services.is_empty())
     };
 
     fixture.rewrite(&instance(1));

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::acceptance::Item;
 use super::send_queue::{SendQueue, Update, service_version};
 use super::{Links, cluster_text, digest};
-use crate::directory::followers::Follower;
+use crate::directory::subscribers::Subscriber;
 
 /// Minimum interval between two comparisons of the exports with what an importer has.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ pub struct ExportStream {
     /// The configuration values that the importing cluster has, by name. Each has its version, and a flag
     /// that is set if some clients of this cluster may not read the value.
     sent_values: BTreeMap<String, (Zxid, bool)>,
-    registry: Follower,
+    registry: Subscriber,
     /// The number of services and values that are exported to the importer, but that it may not read.
     withheld: u32,
     /// The zxid of the restore, if the last comparison was in its grace period.

@@ -10,9 +10,9 @@ use tokio::sync::Notify;
 
 use super::Directory;
 
-/// A follower that has not taken the changes of this many services must check all.
+/// A subscriber that has not taken the changes of this many services must check all.
 const CHANGED_MAX: usize = 4096;
-/// A follower never gives up a topic. Beyond this number, it follows the whole registry instead.
+/// A subscriber never gives up a topic. Beyond this number, it follows the whole registry instead.
 const TOPICS_MAX: usize = 1024;
 
 /// The services that may have changed.
@@ -87,17 +87,18 @@ impl Inbox {
     }
 }
 
-/// The followers of each topic, by their ids.
+/// The subscribers of each topic, by their ids.
 #[derive(Debug, Default)]
-pub(super) struct Followers {
+pub(super) struct Subscribers {
     by_topic: BTreeMap<Topic, BTreeMap<u64, Arc<Inbox>>>,
     last_id: u64,
 }
 
-impl Followers {
+impl Subscribers {
     pub(super) fn notify(&self, name: &ServiceName, change: Change) {
-        for followers in Topic::including(name).iter().filter_map(|topic| self.by_topic.get(topic)) {
-            let affected = followers.values().filter(|inbox| change == Change::Other || !inbox.ignores_loads);
+        for subscribers in Topic::including(name).iter().filter_map(|topic| self.by_topic.get(topic)) {
+            let affected =
+                subscribers.values().filter(|inbox| change == Change::Other || !inbox.ignores_loads);
             affected.for_each(|inbox| inbox.push(Some(name)));
         }
     }
@@ -109,41 +110,41 @@ impl Followers {
 
 /// Receives the changes of some services. Follow a service before reading it, so that no change falls in between.
 #[derive(Debug)]
-pub struct Follower {
-    followers: Arc<Mutex<Followers>>,
+pub struct Subscriber {
+    subscribers: Arc<Mutex<Subscribers>>,
     id: u64,
     topics: BTreeSet<Topic>,
     inbox: Arc<Inbox>,
 }
 
 impl Directory {
-    /// Returns a follower of no service yet.
-    pub fn follower(&self) -> Follower {
-        Follower::new(self.refreshed().followers.clone(), false)
+    /// Returns a subscriber of no service yet.
+    pub fn subscriber(&self) -> Subscriber {
+        Subscriber::new(self.refreshed().subscribers.clone(), false)
     }
 
-    /// Like [`Self::follower`], for an API that sends no loads. Reports are frequent, and would wake all its streams.
-    pub fn follower_ignoring_loads(&self) -> Follower {
-        Follower::new(self.refreshed().followers.clone(), true)
+    /// Like [`Self::subscriber`], for an API that sends no loads. Reports are frequent, and would wake all its streams.
+    pub fn subscriber_ignoring_loads(&self) -> Subscriber {
+        Subscriber::new(self.refreshed().subscribers.clone(), true)
     }
 
-    /// Returns a follower of the whole registry.
-    pub(crate) fn follow_all(&self) -> Follower {
-        let mut follower = self.follower();
-        follower.add(Topic::All);
-        follower
+    /// Returns a subscriber of the whole registry.
+    pub(crate) fn follow_all(&self) -> Subscriber {
+        let mut subscriber = self.subscriber();
+        subscriber.add(Topic::All);
+        subscriber
     }
 }
 
-impl Follower {
-    pub(super) fn new(followers: Arc<Mutex<Followers>>, ignores_loads: bool) -> Follower {
+impl Subscriber {
+    pub(super) fn new(subscribers: Arc<Mutex<Subscribers>>, ignores_loads: bool) -> Subscriber {
         let id = {
-            let mut followers = followers.lock();
-            followers.last_id += 1;
-            followers.last_id
+            let mut subscribers = subscribers.lock();
+            subscribers.last_id += 1;
+            subscribers.last_id
         };
         let inbox = Arc::new(Inbox { ignores_loads, ..Inbox::default() });
-        Follower { followers, id, topics: BTreeSet::new(), inbox }
+        Subscriber { subscribers, id, topics: BTreeSet::new(), inbox }
     }
 
     /// Follows a service, which need not exist.
@@ -172,18 +173,18 @@ impl Follower {
     fn add(&mut self, topic: Topic) {
         let topic = if self.topics.len() < TOPICS_MAX { topic } else { Topic::All };
         if self.topics.insert(topic.clone()) {
-            self.followers.lock().by_topic.entry(topic).or_default().insert(self.id, self.inbox.clone());
+            self.subscribers.lock().by_topic.entry(topic).or_default().insert(self.id, self.inbox.clone());
         }
     }
 }
 
-impl Drop for Follower {
+impl Drop for Subscriber {
     fn drop(&mut self) {
-        let by_topic = &mut self.followers.lock().by_topic;
+        let by_topic = &mut self.subscribers.lock().by_topic;
         for topic in &self.topics {
-            let Some(followers) = by_topic.get_mut(topic) else { continue };
-            followers.remove(&self.id);
-            if followers.is_empty() {
+            let Some(subscribers) = by_topic.get_mut(topic) else { continue };
+            subscribers.remove(&self.id);
+            if subscribers.is_empty() {
                 by_topic.remove(topic);
             }
         }
@@ -198,33 +199,33 @@ mod tests {
         text.parse().expect("a valid name")
     }
 
-    fn is_notified(follower: &Follower, service: &str) -> bool {
-        follower.followers.lock().notify(&name(service), Change::Other);
-        let is_woken = follower.changed().now_or_never().is_some();
-        assert_eq!(follower.take().services.contains(&name(service)), is_woken);
+    fn is_notified(subscriber: &Subscriber, service: &str) -> bool {
+        subscriber.subscribers.lock().notify(&name(service), Change::Other);
+        let is_woken = subscriber.changed().now_or_never().is_some();
+        assert_eq!(subscriber.take().services.contains(&name(service)), is_woken);
         is_woken
     }
 
     #[test]
-    fn a_follower_is_woken_only_by_what_it_follows() {
-        let mut follower = Follower::new(Arc::default(), false);
-        follower.follow(&name("shop/orders"));
-        follower.follow_namespace("pay");
-        assert!(is_notified(&follower, "shop/orders"));
-        assert!(is_notified(&follower, "pay/new"));
-        assert!(!is_notified(&follower, "shop/carts"));
+    fn a_subscriber_is_woken_only_by_what_it_follows() {
+        let mut subscriber = Subscriber::new(Arc::default(), false);
+        subscriber.follow(&name("shop/orders"));
+        subscriber.follow_namespace("pay");
+        assert!(is_notified(&subscriber, "shop/orders"));
+        assert!(is_notified(&subscriber, "pay/new"));
+        assert!(!is_notified(&subscriber, "shop/carts"));
     }
 
     #[test]
-    fn a_follower_of_many_services_misses_none_and_leaves_nothing_behind() {
-        let followers = Arc::new(Mutex::new(Followers::default()));
-        let mut follower = Follower::new(followers.clone(), false);
+    fn a_subscriber_of_many_services_misses_none_and_leaves_nothing_behind() {
+        let subscribers = Arc::new(Mutex::new(Subscribers::default()));
+        let mut subscriber = Subscriber::new(subscribers.clone(), false);
         for number in 0..2 * TOPICS_MAX {
-            follower.follow(&name(&format!("service-{number}")));
-            assert!(is_notified(&follower, &format!("service-{number}")));
+            subscriber.follow(&name(&format!("service-{number}")));
+            assert!(is_notified(&subscriber, &format!("service-{number}")));
         }
-        assert_eq!(followers.lock().by_topic.len(), TOPICS_MAX + 1);
-        drop(follower);
-        assert!(followers.lock().by_topic.is_empty());
+        assert_eq!(subscribers.lock().by_topic.len(), TOPICS_MAX + 1);
+        drop(subscriber);
+        assert!(subscribers.lock().by_topic.is_empty());
     }
 }
