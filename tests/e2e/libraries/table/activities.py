@@ -328,10 +328,9 @@ def requests(deployment: Deployment, fault: Fault) -> Steps:
         probes = {"heartbeat", "PING"} if deployment.setup.ttl > TTL else {"heartbeat"}
         assert set(cost.sent) <= {*probes, "WINDOW_UPDATE"}, cost
         assert cost.sent["WINDOW_UPDATE"] <= 2, cost
-        usual = math.ceil(HEARTBEATS_IN_TTL * cost.seconds / TTL)
-        assert 0 < cost.sent["heartbeat"] <= usual, cost
+        assert 0 < cost.sent["heartbeat"] <= math.ceil(fault.heartbeats_in_ttl * cost.seconds / TTL), cost
         # Nothing else would reveal a frozen member, so a long TTL must not make these much rarer.
-        assert sum(cost.sent[each] for each in probes) >= usual // 2, cost
+        assert sum(cost.sent[each] for each in probes) >= math.ceil(HEARTBEATS_IN_TTL * cost.seconds / TTL) // 2, cost
     else:
         for_handles = handles(deployment) * (5 + HANDLE_REQUESTS_PER_SECOND * cost.seconds)
         assert cost.sent["request"] <= 5 * (cost.writes + cost.changes) + for_handles, cost

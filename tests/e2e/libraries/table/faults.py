@@ -19,7 +19,6 @@ from ..driver import TTL
 from .deployment import ELECTION, LOCKS, PRESENCE, SERVICE, SHARDED, Deployment, Setup
 
 Steps = Iterator[None]
-SILENCE_SECONDS = 7
 WRITERS = 60
 HOLDINGS = ("lock", "waiters", "leader", "ephemeral", "registration", "shards")
 
@@ -47,6 +46,7 @@ class Fault:
     starts_more: bool = False
     # Whether a call that waits for a callback may fail.
     disturbs_callbacks: bool = False
+    heartbeats_in_ttl: int = 4
     # Whether nothing changes, and the application makes no calls.
     is_idle: bool = False
     # Whether the cluster's state goes back.
@@ -97,13 +97,13 @@ def cut_off_member(deployment: Deployment) -> Steps:
         yield
 
 
-def silence(deployment: Deployment) -> Steps:
+def silence(deployment: Deployment, seconds: float = 7) -> Steps:
     """Starts at the worst moment: with a heartbeat, when the last confirmed one is oldest."""
     started = threading.Event()
 
     def start() -> None:
         if not started.is_set():
-            deployment.proxy.hold_back(SILENCE_SECONDS)
+            deployment.proxy.hold_back(seconds)
             started.set()
 
     deployment.traffic.on_heartbeat = start

@@ -12,7 +12,7 @@ from .. import programs
 from . import trial
 from .activities import ACTIVITIES
 from .conditions import CONDITIONS, PAIRED_FAULTS
-from .exceptions import EXPECTED_FAILURES, NOT_APPLICABLE, reason
+from .exceptions import NOT_APPLICABLE, reason
 from .faults import FAULTS
 
 LIBRARIES = ("go", "java", "python", "rust")
@@ -36,13 +36,6 @@ def sample():
     return singles + chooser.sample(possible(PAIRS, LIBRARIES), int(os.environ.get("TABLE_PAIRS", "2")))
 
 
-def cell(*names):
-    why = reason(EXPECTED_FAILURES, *names)
-    # A trial that could not run raises another exception, and so is never an expected failure.
-    marks = [pytest.mark.xfail(reason=why, strict=True, raises=pytest.fail.Exception)] if why else []
-    return pytest.param(*names, marks=marks)
-
-
 @pytest.fixture(scope="module")
 def trials(request):
     """Runs the trials of the selected cells."""
@@ -61,7 +54,7 @@ def trials(request):
 
 
 @pytest.mark.parametrize(
-    ("fault", "library", "activity"), [cell(*each, activity) for each in sample() for activity in applicable(*each)]
+    ("fault", "library", "activity"), [(*each, activity) for each in sample() for activity in applicable(*each)]
 )
 def test_cell(trials, fault, library, activity):
     if error := trials[fault, library].exception():
@@ -71,7 +64,7 @@ def test_cell(trials, fault, library, activity):
 
 
 def test_each_exception_names_cells_and_a_reason():
-    for *patterns, why in NOT_APPLICABLE + EXPECTED_FAILURES:
+    for *patterns, why in NOT_APPLICABLE:
         assert why
         for pattern, names in zip(patterns, ([*FAULTS, *CONDITIONS, *PAIRS], LIBRARIES, ACTIVITIES), strict=True):
             assert pattern == "*" or set(pattern.split()) <= set(names)

@@ -13,6 +13,7 @@ from ..driver import TTL
 from . import activities
 from .conditions import CONDITIONS, Condition
 from .deployment import Deployment
+from .exceptions import STATED
 from .faults import FAULTS
 
 # Starting takes most of a trial's CPU time. Too many starts at once would starve other clients of their heartbeats.
@@ -22,7 +23,7 @@ starting = threading.Semaphore(2)
 def run(library: str, fault_name: str, names: list[str]) -> dict[str, str | None]:
     """Returns each activity's failure, or None. An exception means that the trial could not test them."""
     first, _, second = fault_name.partition("+")
-    fault = FAULTS[first]
+    fault = replace(FAULTS[first], **STATED.get((first, library), {}))
     condition = CONDITIONS[second] if second else Condition()
     failures: dict[str, str | None] = dict.fromkeys(names)
 
