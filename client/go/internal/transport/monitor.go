@@ -98,7 +98,11 @@ func (m *monitor) awaitFailure(ctx context.Context, current *Channel) error {
 		if !m.IsRejected() {
 			m.rejectedStay = 0
 		}
-		if current.isRejected.Load() && time.Since(current.FoundAt) >= m.rejectedStay {
+		if current.isRejected.Load() {
+			// A stream that works would not wake the monitor again, so it waits out the stay here.
+			async.Sleep(ctx, m.rejectedStay-time.Since(current.FoundAt))
+		}
+		if current.isRejected.Load() {
 			m.rejectedStay = min(max(2*m.rejectedStay, probeIntervalMin), rejectedStayMax)
 			return failure.ErrAuthFailed
 		}

@@ -194,6 +194,7 @@ public final class Connection {
   /** Records a prompt acknowledgement of a heartbeat, after which the next failover starts without a backoff. */
   public void onStable() {
     failures = 0;
+    health.resetTimeout();
   }
 
   public void replace(QuorateException reason) {

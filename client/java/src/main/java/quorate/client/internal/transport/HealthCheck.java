@@ -20,9 +20,12 @@ final class HealthCheck {
   private static final Duration UPLOAD_SILENCE_MAX = Duration.ofSeconds(16);
   /** How long a link counts as slow after its last slow upload. */
   private static final Duration SLOW_LINK_MEMORY = Duration.ofMinutes(1);
+  private static final int DOUBLINGS_MAX = 2;
 
   private final Loop loop;
   private final MemberDialer dialer;
+  /** Each timeout doubles the next one, or a client would keep leaving members that all pause for longer. */
+  private int doublings;
   private Deadline slowLinkUntil = Waits.after(Duration.ZERO);
 
   HealthCheck(Loop loop, MemberDialer dialer) {
@@ -36,8 +39,13 @@ final class HealthCheck {
    */
   Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime) {
     var check = dialer.probe(channel, null);
-    sample(check, Duration.ZERO, timeout, uploadTime);
+    sample(check, Duration.ZERO, timeout.multipliedBy(1L << doublings), uploadTime);
     return check;
+  }
+
+  /** Returns to the short timeout, after a prompt response has shown that it suffices. */
+  void resetTimeout() {
+    doublings = 0;
   }
 
   private void sample(Pending<Void> check, Duration silence, Duration timeout, Supplier<Duration> uploadTime) {
@@ -51,6 +59,7 @@ final class HealthCheck {
       if (total.compareTo(timeout) < 0 || isSlowUpload(total, uploadTime.get())) {
         sample(check, total, timeout, uploadTime);
       } else {
+        doublings = Math.min(doublings + 1, DOUBLINGS_MAX);
         check.giveUp(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));
       }
     });
