@@ -173,7 +173,7 @@ fn every_http_route_has_a_row() {
     };
     let routes: Vec<String> = console.lines().filter_map(route).collect();
     assert_eq!(routes, CONSOLE_ROUTES.map(|(route, ..)| route), "give each route a row, in the same order");
-    let http = include_str!("../../http/src/lib.rs").split(".route(\"").skip(1);
+    let http = include_str!("../../src/http/mod.rs").split(".route(\"").skip(1);
     let routes: Vec<&str> = http.filter_map(|rest| rest.split('"').next()).collect();
     assert_eq!(routes, HTTP_ROUTES, "give each route a row, in the same order");
     let consul = include_str!("../../consul/src/routes.rs").lines();
