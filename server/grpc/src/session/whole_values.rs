@@ -87,7 +87,8 @@ impl WholeValues {
             let messages = match outbox.try_take(FRAME_MESSAGES) {
                 Some(messages) => messages?,
                 None => {
-                    self.caught_up();
+                    self.behind_since = None;
+                    self.owed_bytes = 0;
                     outbox.take(FRAME_MESSAGES).await?
                 }
             };
@@ -150,16 +151,11 @@ impl WholeValues {
             self.values = VecDeque::new();
         }
         if self.held.is_empty() && !self.window.is_full() {
-            self.caught_up();
+            self.behind_since = None;
         } else {
             self.behind_since.get_or_insert_with(Instant::now);
         }
         batch
-    }
-
-    fn caught_up(&mut self) {
-        self.behind_since = None;
-        self.owed_bytes = 0;
     }
 
     /// Reads the values that the held events lack. While client memory is used up, reads only one.
