@@ -12,14 +12,6 @@ from support.tools import ROOT
 
 pytestmark = pytest.mark.timeout(1800)
 
-# The Java tests of the public API borrow these helpers from the library, which has since moved them.
-JAVA_HELPERS = {
-    "Task.THREADS": "concurrent.Threads.BLOCKING",
-    "Waits.": "concurrent.Waits.",
-    "ResendingCall.": "routing.ResendingCall.",
-    "RouteFeed ": "routing.RouteFeed ",
-}
-
 
 def released_library(work, language):
     """Returns the library's directory in a new copy of the release, without the tests of private code."""
@@ -55,9 +47,6 @@ def test_java_passes_the_last_releases_tests(work):
         shutil.rmtree(library / part)
         shutil.copytree(ROOT / "client/java" / part, library / part)
     shutil.copy(ROOT / "client/java/pom.xml", library)
-    for file in library.glob("src/test/**/*.java"):
-        for old, new in JAVA_HELPERS.items():
-            file.write_text(file.read_text().replace(old, f"quorate.client.internal.{new}"))
     runners.java(library)
 
 
