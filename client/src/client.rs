@@ -27,7 +27,7 @@ use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionState, Succession};
+use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionOwner, SessionState};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -50,7 +50,7 @@ use crate::watch::WatchCall;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
-    pub(crate) succession: Arc<Succession>,
+    pub(crate) session_owner: Arc<SessionOwner>,
     pub(crate) chroot: Chroot,
     pub(crate) consistency: Consistency,
     pub(crate) own_instances: Arc<crate::registry::OwnInstances>,
@@ -284,7 +284,7 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
-        let latest = self.succession.close();
+        let latest = self.session_owner.close();
         latest.shared.closing.get_or_init(|| ());
         let receiver = latest.submit(JobKind::Close);
         Pending::new(receiver, |response| match response {
@@ -336,7 +336,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe: the attempt goes on in the background.
     pub async fn ensure_session(&self) -> Result<Client> {
-        let handle = self.succession.ensure(!self.own_instances.is_empty()).await?;
+        let handle = self.session_owner.ensure(!self.own_instances.is_empty()).await?;
         Ok(Client { handle, ..self.clone() })
     }
 

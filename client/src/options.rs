@@ -198,8 +198,8 @@ impl ClientBuilder {
             Connector::new(self.failover()?.shuffled().with_heartbeats(heartbeats), self.compression);
         let consistency = self.options.consistency;
         let handle = Arc::new(session::open(self.options.clone(), connector).await?);
-        let succession = Arc::new(session::Succession::new(self.options, handle.clone()));
-        Ok(Client { handle, succession, chroot, consistency, own_instances: Arc::default() })
+        let session_owner = Arc::new(session::SessionOwner::new(self.options, handle.clone()));
+        Ok(Client { handle, session_owner, chroot, consistency, own_instances: Arc::default() })
     }
 
     /// Opens a plain gRPC channel to one member, preferring a member that can reach a quorum. Use it for the

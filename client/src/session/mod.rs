@@ -5,14 +5,14 @@
 //! - [`watches`]: the registered watches, and how far each has got in the event stream;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
 //! - [`events`]: publishes the changes of the session's state;
-//! - [`succession`]: owns a client's successive sessions.
+//! - [`owner`]: owns a client's successive sessions.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! exits when the last reference to its [`Handle`] is dropped.
 
 mod events;
+mod owner;
 pub(crate) mod requests;
-mod succession;
 pub(crate) mod task;
 pub(crate) mod watches;
 
@@ -35,7 +35,7 @@ use crate::error::{Error, Result};
 use crate::failover::Failover;
 use crate::sync::locked;
 pub use events::SessionEvent;
-pub(crate) use succession::Succession;
+pub(crate) use owner::SessionOwner;
 pub(crate) use task::open;
 use watches::WatchSender;
 

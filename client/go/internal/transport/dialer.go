@@ -25,7 +25,7 @@ const (
 	streamWindowBytes = 8 << 20
 	// memberConnectTimeout covers a name lookup, the handshakes and the first health check.
 	memberConnectTimeout = time.Minute
-	// quickAttempts start in close succession, to find a live member behind a proxy before the session lapses. If all
+	// quickAttempts start without a long wait, to find a live member behind a proxy before the session lapses. If all
 	// are slow, the cause is more likely an overload, to which further attempts would add.
 	quickAttempts           = 6
 	quickAttemptsPerTimeout = 4

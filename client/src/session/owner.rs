@@ -23,7 +23,7 @@ use crate::sync::{OwnedTask, locked};
 const MOVE_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// A client's latest session, and the attempt to replace it.
-pub(crate) struct Succession {
+pub(crate) struct SessionOwner {
     options: Options,
     state: Mutex<State>,
 }
@@ -40,9 +40,9 @@ struct Attempt {
     _task: OwnedTask,
 }
 
-impl Succession {
-    pub(crate) fn new(options: Options, first: Arc<Handle>) -> Succession {
-        Succession { options, state: Mutex::new(State { latest: first, attempt: None, is_closed: false }) }
+impl SessionOwner {
+    pub(crate) fn new(options: Options, first: Arc<Handle>) -> SessionOwner {
+        SessionOwner { options, state: Mutex::new(State { latest: first, attempt: None, is_closed: false }) }
     }
 
     /// Returns the latest session, after replacing it if it has expired.
@@ -80,13 +80,13 @@ impl Succession {
     fn start_attempt(self: &Arc<Self>, previous: Arc<Handle>, has_registered: bool) -> Attempt {
         let (publish, outcome) = watch::channel(None);
         let options = Options { credentials: previous.credentials(), ..self.options.clone() };
-        let succession = Arc::downgrade(self);
+        let owner = Arc::downgrade(self);
         let task = tokio::spawn(async move {
             let grace = options.session_timeout / 5;
             let opened = open(options, previous.connector.clone()).await;
             let opened =
                 opened.inspect_err(|error| tracing::warn!(%error, "cannot replace the expired session"));
-            let adopted = opened.and_then(|next| adopt(&succession, next));
+            let adopted = opened.and_then(|next| adopt(&owner, next));
             publish.send_replace(Some(adopted.clone()));
             if adopted.is_ok() {
                 // Instances and their shards first move to the new session, so that callers never miss them.
@@ -100,9 +100,9 @@ impl Succession {
 }
 
 /// Makes `next` the latest session. If the client was closed meanwhile, dropping `next` closes it.
-fn adopt(succession: &Weak<Succession>, next: Handle) -> Result<()> {
-    let succession = succession.upgrade().ok_or(Error::Closed)?;
-    let mut state = locked(&succession.state);
+fn adopt(owner: &Weak<SessionOwner>, next: Handle) -> Result<()> {
+    let owner = owner.upgrade().ok_or(Error::Closed)?;
+    let mut state = locked(&owner.state);
     if state.is_closed {
         return Err(Error::Closed);
     }
@@ -125,8 +125,8 @@ async fn end_in_cluster(session: &Handle, timeout: Duration) {
 }
 
 /// Omits the options, which include credentials.
-impl fmt::Debug for Succession {
+impl fmt::Debug for SessionOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Succession").finish_non_exhaustive()
+        f.debug_struct("SessionOwner").finish_non_exhaustive()
     }
 }
