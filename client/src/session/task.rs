@@ -227,6 +227,7 @@ impl Task {
         let overdue = tokio::time::sleep_until(self.renewal_overdue_at());
         tokio::pin!(deadline, overdue);
         let mut search = None;
+        let mut search_began = Instant::now();
         let mut received_at_renewal = member.received();
         loop {
             let deadline_before = self.deadline;
@@ -272,6 +273,7 @@ impl Task {
                     if let Some(until) = until.filter(|until| *until > Instant::now()) {
                         overdue.as_mut().reset(until);
                     } else {
+                        search_began = Instant::now();
                         search = Some(self.connector.renew_elsewhere(member, self.lease(), self.timeout));
                     }
                 }
@@ -282,7 +284,9 @@ impl Task {
                     }
                     // A new connection would start the transfer over, and might never complete it.
                     let is_busy = member.has_progressed_since(received_at_renewal);
-                    if alternative.renewed_at.is_none() || !is_busy {
+                    // If the other member is slow too, the session could run out while it attaches there.
+                    let is_faster = search_began.elapsed() < self.acknowledgement_timeout() / 2;
+                    if alternative.renewed_at.is_none() || is_faster && !is_busy {
                         self.replacement = Some(alternative.member);
                         return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
                     }
