@@ -260,7 +260,7 @@ async function change(page, open, screenshot) {
   assert.equal(value("/config/new"), XSS_PAYLOAD);
   await page.getByLabel("Search subtree").fill("ONERROR");
   await page.keyboard.press("Enter");
-  await page.getByText(/^1 found in \d+ nodes\.$/).waitFor();
+  await page.getByText(/^1 found in \d+ nodes\. Binary values that were searched only as raw bytes: 1\.$/).waitFor();
   await screenshot("search");
   await open("tree/config/new", XSS_PAYLOAD);
   await press("Delete");
