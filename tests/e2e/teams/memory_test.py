@@ -50,7 +50,7 @@ OTHERS = {
     "list": lambda _: {"path": "/apps/shop", "with_data": True},
     "ephemerals": lambda _: {"prefix": LONG},
     "count_descendants": lambda _: {"path": LONG},
-    "multi_read": lambda _: {"operations": [{"get": {"path": BIG}}] * 4},
+    "multi_read": lambda _: {"reads": [{"get": {"path": BIG}}] * 4},
     "who_am_i": lambda _: {},
     "sync": lambda _: {"path": LONG},
     "read_sessions": lambda _: {},
