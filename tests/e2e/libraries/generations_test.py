@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from support import builds
 from support.cluster import Cluster
 from support.polling import TIMEOUT, eventually
 
@@ -22,6 +23,12 @@ from .driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusi
 RELEASED = [f"{language}-{release}" for language in LANGUAGES for release in ("0.7.0", "0.8.0")]
 REBUILT = [f"{language}-rebuilt" for language in LANGUAGES]
 DRIVERS = RELEASED + REBUILT
+
+
+@pytest.fixture
+def released(released):
+    """The programs of 0.8.0, the last release whose cluster version is too old for these libraries."""
+    return released.parent / builds.release_commit("0.8.0")
 
 
 @pytest.fixture
