@@ -19,7 +19,7 @@ updates:
 
   # The other modules use the library's directory, so their requirements must rise with its own.
   - package-ecosystem: gomod
-    directories: [/client/go, /client/examples/go, /tests/e2e/libraries/go, /bench/deploy]
+    directories: [/client/go, /client/examples/go, /tests/e2e/libraries/go, /bench/go]
     schedule:
       interval: weekly
     groups:

@@ -63,7 +63,7 @@ def compare(language: str, peer: str, servers: Etcd | ZooKeeper, options: argpar
     workloads = [workload for workload in WORKLOADS[language] if options.only in (None, workload[0])]
     with Cluster(3) as cluster, Worker(language, "quorate", cluster) as ours, Worker(language, peer, servers) as theirs:
         if not options.no_age:
-            subprocess.run([HERE.parent / "deploy/run.sh", "age", cluster.endpoints[0]], check=True)
+            subprocess.run([HERE.parent / "go/run.sh", "age", cluster.endpoints[0]], check=True)
         ours.send("create")
         theirs.send("create")
         for workload in workloads:

@@ -18,7 +18,7 @@ from worker import HERE, WORK, Round, Worker, idle_cpu
 from support.cluster import Cluster
 
 Members = Cluster | Etcd | ZooKeeper
-DEPLOY = HERE.parent / "deploy/run.sh"
+DEPLOY = HERE.parent / "go/run.sh"
 SYSTEMS: dict[str, Callable[[], Members]] = {
     "quorate": lambda: Cluster(3),
     "etcd": Etcd,

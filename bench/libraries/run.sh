@@ -29,7 +29,7 @@ for language in "${languages[@]}"; do
     CLASSPATH=$work/classes:$library/target/classes:$(<"$work/classpath")
     CLASSPATH+=:$("$root/tests/support/maven.sh" org.apache.curator:curator-recipes:5.9.0)
     export CLASSPATH
-    javac -Xlint:all,-path,-classfile -Werror -d "$work/classes" "$here"/java/*.java
+    javac -Xlint:all,-path,-classfile -Werror -d "$work/classes" "$here"/../java/*.java
     ;;
   python) "$python" -m pip install --quiet --target "$work/sdk" "${WHEEL:-$root/client/python}" ;;
   *) echo "unknown language: $language" >&2 && exit 2 ;;

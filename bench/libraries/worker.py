@@ -31,7 +31,7 @@ WORK = os.environ["WORK"]
 PROGRAMS = {
     "go": [f"{WORK}/go"],
     "java": ["java", "Worker"],
-    "python": ["env", f"PYTHONPATH={WORK}/sdk", sys.executable, f"{HERE}/python/main.py"],
+    "python": ["env", f"PYTHONPATH={WORK}/sdk", sys.executable, f"{HERE.parent}/python/main.py"],
 }
 
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Measures a deploy of a large service while many clients follow it. main.go describes the workloads.
-# usage: bench/deploy/run.sh [FLAG...] TARGET...
-#        bench/deploy/run.sh growth [FLAG...] QUORATED [etcd]
-#        bench/deploy/run.sh soak|fleet [FLAG...] QUORATED
-#        bench/deploy/run.sh age [FLAG...] HOST:PORT
+# usage: bench/go/run.sh [FLAG...] TARGET...
+#        bench/go/run.sh growth [FLAG...] QUORATED [etcd]
+#        bench/go/run.sh soak|fleet [FLAG...] QUORATED
+#        bench/go/run.sh age [FLAG...] HOST:PORT
 #
 # A target is NAME=PATH for a build of quorated, or zookeeper or etcd. -help lists the flags. Requires Go.
 #
@@ -29,7 +29,7 @@ for argument in "$@"; do
 done
 export PEERS=${PEERS:-$target/peers}
 
-go build -C "$root/bench/deploy" -o "$build/deploy" .
+go build -C "$root/bench/go" -o "$build/deploy" .
 # The members inherit this limit.
 ulimit -n "$(ulimit -Hn)"
 RESULTS=$build exec "$build/deploy" "$@"

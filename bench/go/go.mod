@@ -1,5 +1,5 @@
 // The path is below the library's, so that the benchmark may import its internal test hooks.
-module quorate.invalid/quorate/bench/deploy
+module quorate.invalid/quorate/bench/go
 
 go 1.26.0
 
