@@ -2,6 +2,7 @@
 
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -10,7 +11,7 @@ import pytest
 from support.cluster import Cluster, frozen
 from support.polling import eventually
 
-from .driver import Driver
+from .driver import LONG_TTL, Driver
 
 LIBRARIES = ("go", "java", "python", "rust")
 PAUSES = 40
@@ -57,3 +58,13 @@ def test_holders_keep_their_locks_and_a_finding_names_the_cause(stack, members, 
     assert [driver.held() for driver in drivers] == held
     eventually(lambda: len(cluster.cli.findings("cpu_starvation")), len(chosen))
     eventually(lambda: cluster.cli.findings("cpu_starvation"), [])
+
+
+def test_java_with_a_long_ttl_waits_out_a_pause_if_no_other_member_responds(stack):
+    cluster = stack.enter_context(Cluster(1))
+    driver = stack.enter_context(Driver("java", cluster.endpoints, ttl=LONG_TTL))
+    with frozen(*cluster.processes):
+        driver("write", "/during-the-pause", 30_000)
+        time.sleep(4)
+        assert driver("connected", "client") == "true"
+    assert eventually(lambda: driver.writes.get("/during-the-pause"))[0] == "OK"

@@ -55,6 +55,8 @@ public final class Session {
   /** What the connection had received at the last frame, or when the client last stayed with its member. */
   private long bytesAtFrame;
   private boolean isSeeking;
+  /** Whether the member has sent nothing for a while. It may only be pausing, so the client seeks before it leaves. */
+  private boolean isSilent;
   private int refusals;
   private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
   private Future<?> release = extension;
@@ -248,6 +250,7 @@ public final class Session {
 
   private void detach(QuorateException reason) {
     generation++;
+    isSilent = false;
     stopSeeking();
     if (stream != null) {
       stream.cancel();
@@ -290,16 +293,25 @@ public final class Session {
     if (now >= state.checkAt()) {
       releaseBesideStream();
       state.onChecking();
-      connection.check(ttl(), state.pipeline::uploadTime, unlessDetached(() -> {
-        state.onHealthy(now());
-        wake();
-      }));
+      Runnable onSilent = unlessDetached(this::onSilent);
+      connection.check(ttl(), state.pipeline::uploadTime, onSilent, unlessDetached(this::onHealthy));
     }
+  }
+
+  private void onSilent() {
+    isSilent = true;
+    wake();
+  }
+
+  private void onHealthy() {
+    isSilent = false;
+    state.onHealthy(now());
+    wake();
   }
 
   /** A health check cannot show that renewals have stopped, because a member may be slow to notice a partition. */
   private void seekIfOverdue(long now) {
-    if (now < state.seekAt()) {
+    if (now < state.seekAt() && !isSilent) {
       stopSeeking();
     } else if (!isSeeking) {
       isSeeking = true;
@@ -317,6 +329,7 @@ public final class Session {
   /** Stays during a large transfer, which a new stream would start again, and so might never finish. */
   private boolean shouldMove() {
     isSeeking = false;
+    isSilent = false;
     boolean isSending = state.onSought(now());
     boolean isReceiving = connection.receivedBytes() - bytesAtFrame >= BUSY_BYTES;
     bytesAtFrame = connection.receivedBytes();

@@ -39,7 +39,7 @@ public final class Connection {
   private static final int CALLS_MAX = 3968;
   private static final int SILENCES_PER_TTL = 5;
   private static final Duration SILENCE_MIN = Duration.ofSeconds(1);
-  private static final Duration SILENCE_MAX = Duration.ofSeconds(2);
+  private static final Duration SILENCE_MAX = Duration.ofSeconds(8);
   private static final Set<MethodDescriptor<?, ?>> UPKEEP =
       Set.of(SessionGrpc.getOpenMethod(), LocksGrpc.getExtendMethod(), LocksGrpc.getReleaseMethod());
 
@@ -108,10 +108,13 @@ public final class Connection {
     }
   }
 
-  /** Checks the member's health, and replaces the channel unless it is good. */
-  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onHealthy) {
+  /**
+   * Checks the member's health, and replaces the channel unless it is good. {@code onSilent} runs if the member is
+   * silent for long enough to {@link #seek} another, although the TTL allows for more.
+   */
+  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onSilent, Runnable onHealthy) {
     ManagedChannel checked = channel;
-    health.run(checked, timeoutFor(ttl), uploadTime).then(serving -> onHealthy.run(), error -> {
+    health.run(checked, timeoutFor(ttl), uploadTime, onSilent).then(serving -> onHealthy.run(), error -> {
       if (channel == checked) {
         replace(error);
       }

@@ -12,15 +12,19 @@ import quorate.client.internal.concurrent.Waits;
 /** Tells a slow member from a dead one, by the bytes that arrive. It probes on request, and runs on the loop. */
 final class HealthCheck {
   /**
-   * How often the received bytes are sampled within the timeout. Counting samples instead of reading the clock keeps a
-   * pause of this process, as for a garbage collection, from looking like the member's.
+   * How often the received bytes are sampled. Counting samples instead of reading the clock keeps a pause of this
+   * process, as for a garbage collection, from looking like the member's.
    */
-  private static final int SAMPLES = 8;
+  private static final Duration SAMPLE_INTERVAL = Duration.ofMillis(125);
+  /** After this silence, another member is worth trying. It is a multiple of the sample interval. */
+  private static final Duration SUSPICIOUS_SILENCE = Duration.ofSeconds(2);
   /** The slowest link's time for a member's window of 1 MiB, which is all that a probe can wait behind. */
   private static final Duration UPLOAD_SILENCE_MAX = Duration.ofSeconds(16);
   /** How long a link counts as slow after its last slow upload. */
   private static final Duration SLOW_LINK_MEMORY = Duration.ofMinutes(1);
   private static final int DOUBLINGS_MAX = 2;
+
+  private record Probe(Pending<Void> check, Duration timeout, Supplier<Duration> uploadTime, Runnable onSilent) {}
 
   private final Loop loop;
   private final MemberDialer dialer;
@@ -37,10 +41,10 @@ final class HealthCheck {
    * Gives a live member something to send. The result fails if the member cannot serve sessions, or sends nothing for
    * the timeout. The response itself may wait behind data for as long as any bytes arrive.
    */
-  Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime) {
-    var check = dialer.probe(channel, null);
-    sample(check, Duration.ZERO, timeout.multipliedBy(1L << doublings), uploadTime);
-    return check;
+  Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime, Runnable onSilent) {
+    var probe = new Probe(dialer.probe(channel, null), timeout.multipliedBy(1L << doublings), uploadTime, onSilent);
+    sample(probe, Duration.ZERO);
+    return probe.check;
   }
 
   /** Returns to the short timeout, after a prompt response has shown that it suffices. */
@@ -48,20 +52,22 @@ final class HealthCheck {
     doublings = 0;
   }
 
-  private void sample(Pending<Void> check, Duration silence, Duration timeout, Supplier<Duration> uploadTime) {
+  private void sample(Probe probe, Duration silence) {
     long bytesBefore = dialer.received.bytes();
-    Duration interval = timeout.dividedBy(SAMPLES);
-    loop.atMost(interval, check.result).thenRun(() -> {
-      if (check.result.isDone()) {
+    loop.atMost(SAMPLE_INTERVAL, probe.check.result).thenRun(() -> {
+      if (probe.check.result.isDone()) {
         return;
       }
-      Duration total = dialer.received.bytes() > bytesBefore ? Duration.ZERO : silence.plus(interval);
-      if (total.compareTo(timeout) < 0 || isSlowUpload(total, uploadTime.get())) {
-        sample(check, total, timeout, uploadTime);
-      } else {
+      Duration total = dialer.received.bytes() > bytesBefore ? Duration.ZERO : silence.plus(SAMPLE_INTERVAL);
+      if (total.compareTo(probe.timeout) >= 0 && !isSlowUpload(total, probe.uploadTime.get())) {
         doublings = Math.min(doublings + 1, DOUBLINGS_MAX);
-        check.giveUp(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));
+        probe.check.giveUp(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));
+        return;
       }
+      if (total.equals(SUSPICIOUS_SILENCE)) {
+        probe.onSilent.run();
+      }
+      sample(probe, total);
     });
   }
 
