@@ -67,7 +67,13 @@ pub fn run(arguments: RevokeArguments, output: &Output) -> Outcome {
     std::fs::write(&partial, &list)?;
     std::fs::File::open(&partial)?.sync_all()?;
     std::fs::rename(&partial, &path)?;
-    // The list is in place, so a script must go on to distribute it.
+    // The list is in place, so a script must go on to distribute it, and further failures are only warnings.
+    if let Err(error) = std::fs::File::open(&arguments.dir).and_then(|directory| directory.sync_all()) {
+        output.warn(&format!(
+            "cannot sync {}, so a power loss may undo this: {error}",
+            arguments.dir.display()
+        ));
+    }
     let revoked = [&arguments.certificates[..], &predecessors].concat();
     if let Err(failure) = warn_of_successors(&arguments.dir, &revoked, &list, output) {
         output.warn(&format!("cannot check whether a revoked certificate has been renewed: {failure}"));
