@@ -186,6 +186,7 @@ pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
 impl Backlog {
     /// Creates an empty backlog, which counts as full once more than `bytes_max` bytes are queued.
     pub fn new(bytes_max: usize) -> Backlog {
+        // `bytes_max` is a third of `client_memory_mb`, and claims may take half of that setting.
         let claim_bytes_max = bytes_max / 2 * 3;
         let claims = Pool::new(claim_bytes_max, client_share(claim_bytes_max));
         let total = Total { bytes_max: Some(bytes_max), claims, ..Total::default() };
@@ -274,7 +275,8 @@ impl Backlog {
             |bytes: &AtomicUsize, max: usize| bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
         let owner = match (self.account(), self.total.bytes_max) {
             (Some(own), _) if exceeds(&own.bytes, own.bytes_max) => own.payer.to_string(),
-            // The others can overshoot the total by any amount, so an admin's reserve counts only its own bytes.
+            // An admin has a reserve above the total limit. Other clients can overshoot that limit by any amount, so
+            // only the admin's own bytes count against the reserve.
             (Some(own), Some(max))
                 if own.bytes.load(Ordering::Relaxed) < own.payer.total_limit(max) - max =>
             {
@@ -332,6 +334,7 @@ impl Total {
     fn add(&self, account: Option<&Account>, mut bytes: usize) {
         if let Some(own) = account {
             let before = own.bytes.fetch_add(bytes, Ordering::Relaxed);
+            // Only the bytes within the client's limit count towards the total.
             bytes = before.wrapping_add(bytes).min(own.bytes_max).wrapping_sub(before.min(own.bytes_max));
         }
         self.bytes.fetch_add(bytes, Ordering::Relaxed);

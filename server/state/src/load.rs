@@ -25,8 +25,10 @@ const ROWS_MAX: usize = 1024;
 const SAMPLES_MAX: usize = 4;
 /// A longer prefix or client name is truncated.
 const NAME_BYTES_MAX: usize = 256;
-/// The names below this node are two levels deeper than an application's: the registry and the KV store.
+/// The root of the registry and the KV store.
 const SYSTEM_ROOT: &str = "/quorate";
+/// The names that clients choose lie this many levels deeper below [`SYSTEM_ROOT`] than elsewhere.
+const SYSTEM_LEVELS: usize = 2;
 
 /// An amount of load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,7 +71,7 @@ pub struct Table<K> {
     pub rows: HashMap<K, Usage>,
     /// The usage of the names that were evicted.
     pub other: Usage,
-    /// The latest name, and its usage that is not in `rows` yet. Requests come in runs, which so need no hashing.
+    /// The latest name, and its usage that is not in `rows` yet. A run of requests for one name needs no hashing.
     latest: Option<(K, Usage)>,
 }
 
@@ -158,7 +160,8 @@ impl Load {
         if client.is_empty() || matches!(client, [only] if only.scheme == Identity::SUPER) {
             return;
         }
-        let (mut samples, mut total) = (self.samples.lock(), Usage::default());
+        let mut samples = self.samples.lock();
+        let mut total = Usage::default();
         for (path, usage) in parts {
             total += usage;
             for counts in samples.values_mut().filter(|counts| counts.includes(client)) {
@@ -205,7 +208,8 @@ impl<K: Eq + Hash> Table<K> {
         K: std::borrow::Borrow<Q>,
     {
         if let Some((_, run)) = self.latest.as_mut().filter(|(latest, _)| latest.borrow() == name) {
-            return *run += usage;
+            *run += usage;
+            return;
         }
         let key = self.flush().map_or_else(
             || name.to_owned(),
@@ -217,7 +221,7 @@ impl<K: Eq + Hash> Table<K> {
         self.latest = Some((key, usage));
     }
 
-    /// Adds the latest run to its row. Returns its name, unless a new row has taken that.
+    /// Adds the latest run to its row. Returns its name for reuse, unless that has become a new row's key.
     fn flush(&mut self) -> Option<K> {
         let (name, usage) = self.latest.take()?;
         if let Some(row) = self.rows.get_mut(&name) {
@@ -264,7 +268,7 @@ pub fn path_of(request: &ReadRequest) -> &str {
 }
 
 fn prefix(path: &str, depth: usize) -> &str {
-    let depth = if path::is_within(path, SYSTEM_ROOT) { depth + 2 } else { depth };
+    let depth = if path::is_within(path, SYSTEM_ROOT) { depth + SYSTEM_LEVELS } else { depth };
     let end = path.match_indices('/').nth(depth).map_or(path.len(), |(end, _)| end);
     if end <= NAME_BYTES_MAX {
         return &path[..end];

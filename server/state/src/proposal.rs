@@ -40,9 +40,9 @@ impl Proposal {
 
     /// Returns whether the command may still be forwarded or appended.
     pub fn is_valid(&self, now: Instant) -> bool {
-        self.deadline.is_none_or(|deadline| now < deadline)
-            && self.caller.as_ref().is_none_or(|caller| caller.strong_count() > 0)
-            || is_injected(InjectedBug::FailedWritesStayQueued)
+        let is_in_time = self.deadline.is_none_or(|deadline| now < deadline);
+        let is_awaited = || self.caller.as_ref().is_none_or(|caller| caller.strong_count() > 0);
+        (is_in_time && is_awaited()) || is_injected(InjectedBug::FailedWritesStayQueued)
     }
 }
 

@@ -29,7 +29,7 @@ impl RingMemory {
 }
 
 impl TeamRings {
-    /// Waits until no other ring of the team is being built. Concurrent builds would each find room.
+    /// Waits until no other ring of the team is being built. Concurrent builds would each pass the limit's check.
     pub async fn start_build(&self) -> SemaphorePermit<'_> {
         self.builder.acquire().await.expect("the semaphore is never closed")
     }

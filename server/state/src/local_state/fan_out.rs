@@ -123,6 +123,7 @@ impl Batch<'_> {
                 let first = WatchEvent { is_last_change: self.is_last_change, ..first };
                 return Some((outbox, hide_child(state, self.change, first, identities)));
             }
+            // Remember the denial if the connection's protocol can report it.
             for id in first.watches.iter().filter(|_| denial.is_some()) {
                 withheld.entry((watcher, *id)).or_insert_with(|| first.body.path.clone());
             }
@@ -130,7 +131,8 @@ impl Batch<'_> {
         };
         let recipients: Vec<(&Outbox, WatchEvent)> =
             events_by_watcher(&self.bodies[0], &self.matched).filter_map(permitted).collect();
-        // Charge the newest connection's client. The member's own watchers are older, and have no account.
+        // Only a batch of several events is shared. It is charged to the newest connection's client, because the
+        // member's own watchers are older, and have no account.
         let payer = recipients.last().filter(|_| self.bodies.len() > 1);
         let shared = payer.map(|(outbox, _)| SharedEvents::new(self.bodies.clone(), outbox.backlog()));
         for (outbox, first) in recipients {

@@ -62,10 +62,10 @@ impl HandOvers {
             return;
         }
         let departures = self.locks.entry(lock.into()).or_default();
-        // Every contender that waited for a later one has also waited for this one, and for longer.
+        // Forget later contenders' departures. Each waiter behind them has also waited for this one, which left last.
         departures.truncate(departures.partition_point(|earlier| earlier.token < token));
         departures.push(Departure { token, time: state.time() });
-        // Only the last departure before each contender matters. This keeps at most half, so it runs seldom.
+        // Only the last departure before each contender matters. Dropping the others halves the list, so this is rare.
         if departures.len() > 2 * children
             && let Some(queue) = state.lock_queue(lock)
         {
@@ -92,6 +92,7 @@ impl LocalState {
             Some(left) if left.time > holder.ctime => {
                 Acquired { time: left.time, is_exact: queue.kind == LockKind::Exclusive }
             }
+            // The hand-over may have happened before this member's records begin.
             None if holder.czxid <= seen.first_zxid => Acquired { time: seen.first_time, is_exact: false },
             _ => Acquired { time: holder.ctime, is_exact: true },
         }

@@ -220,8 +220,10 @@ impl LocalState {
 
     /// Limits the [memory of clients](crate::client_memory) to `bytes`. By default, it is unlimited.
     pub fn with_client_memory(mut self, bytes: usize) -> LocalState {
+        // Requests, the backlog and watches get equal parts.
         let part = bytes / 3;
-        (self.request_budget, self.backlog) = (RequestBudget::new(part), Backlog::new(part));
+        self.request_budget = RequestBudget::new(part);
+        self.backlog = Backlog::new(part);
         self.lock().watches.limit_memory(part, client_share(part));
         self.with_state(|state| self.lock().owners.limit(state, bytes));
         self
@@ -392,7 +394,8 @@ impl LocalState {
             self.gap.notify_one();
         }
         let progress = self.finish_entry(&state, index);
-        let (wakes, has_pending_wakes) = (std::mem::take(&mut inner.wakes), !inner.pending_wakes.is_empty());
+        let wakes = std::mem::take(&mut inner.wakes);
+        let has_pending_wakes = !inner.pending_wakes.is_empty();
         drop((inner, state));
         self.wake_all(wakes);
         if has_pending_wakes {
@@ -410,7 +413,8 @@ impl LocalState {
     /// Replaces the state with that of an installed snapshot. First closes all connections with a retryable
     /// error.
     pub fn install(&self, installed: State, applied_index: u64) {
-        let (mut state, mut inner) = (self.state.write(), self.lock());
+        let mut state = self.state.write();
+        let mut inner = self.lock();
         inner.disconnect_all(&Error::new(
             ErrorKind::Unavailable,
             "this member installed a snapshot and closed its client connections; reconnect and resume",

@@ -48,7 +48,8 @@ impl LocalState {
         ids.into_iter().map(|id| {
             let watches = self.lock().watches.paths_of(id);
             for batch in watches.chunks(RECHECK_BATCH) {
-                let (state, inner) = (self.state(), self.lock());
+                let state = self.state();
+                let inner = self.lock();
                 batch.iter().for_each(|(path, kind, _)| inner.recheck(&state, id, path, *kind));
             }
         })
@@ -123,6 +124,7 @@ impl Watcher {
         if state.roles_permit_read(path, &self.identities) {
             return state.permits_path(path, Permissions::READ, &self.identities) != Some(false);
         }
+        // A recursive watch still gets events if a rule covers some descendant.
         let reads_below = |(permissions, rule): (Permissions, &str)| {
             permissions.intersects(Permissions::READ) && is_below(rule, path)
         };

@@ -35,8 +35,8 @@ const REPLY_STEP_BYTES: usize = 1 << 10;
 /// applies only while the cached replies exceed their memory limit. Further writes are then rejected.
 const UNACKNOWLEDGED_MAX: u64 = 8;
 
-/// The number of ended sessions that are remembered, of those that their clients closed and of the others. Apart,
-/// because a busy cluster's ordinary closes would displace an expiry within seconds.
+/// The length of each of the two lists of ended sessions. Those that expired or that an operator closed have their own
+/// list, because a busy cluster's ordinary closes would displace them within seconds.
 const ENDED_MAX: usize = 2_048;
 
 /// Tracks the number of sessions and the bytes of cached replies for each owner. The default value enforces no limits.
@@ -89,7 +89,7 @@ impl LocalState {
         self.check_session_memory(&state, identities)
     }
 
-    /// Like [`LocalState::admit_session`] for a session with claims, which takes no place in the budget of sessions
+    /// Like [`LocalState::admit_session`] for a session with claims, which does not count in the budget of sessions
     /// yet. Its client needs a connection, so the team's budget of connections on all `members` bounds such sessions.
     pub fn admit_session_with_claims(&self, identities: &[Identity], members: usize) -> Result<(), Error> {
         let state = self.state();
@@ -124,8 +124,8 @@ impl LocalState {
             .unwrap_or_default()
     }
 
-    /// Returns a session's team. One from before its team's budget is not charged, but its client's identities may
-    /// show where it belongs.
+    /// Returns a session's team. A session that is older than its team's budget is charged to no team, but its client's
+    /// identities may show one.
     pub fn team_of(&self, state: &State, session: SessionId) -> Option<Arc<str>> {
         state
             .team_of_session(session)
@@ -153,8 +153,9 @@ impl LocalState {
 impl SessionOwners {
     /// Sets the limits on sessions and cached replies. `bytes` is the `client_memory_mb` setting, in bytes.
     pub(super) fn limit(&mut self, state: &State, bytes: usize) {
-        [self.slots, self.reply_bytes] = [bytes / MEMORY_PER_SESSION, bytes / REPLY_MEMORY_DIVISOR]
-            .map(|limit| Pool::new(limit, client_share(limit)));
+        let pool = |limit| Pool::new(limit, client_share(limit));
+        self.slots = pool(bytes / MEMORY_PER_SESSION);
+        self.reply_bytes = pool(bytes / REPLY_MEMORY_DIVISOR);
         self.reload(state);
     }
 
@@ -273,6 +274,7 @@ impl SessionOwners {
         }
         owned.record.team = state.team_of_session(session).cloned();
         let team = owned.record.team.clone().map(Payer::Team);
+        // A team takes the session over. Otherwise it keeps its first known owner, also if it moves to another address.
         let owner = team.or_else(|| owned.slot.owner().cloned()).or_else(|| state.access().payer_of(caller));
         owned.slot.transfer(owner.clone());
         owned.slot.set(1);

@@ -32,7 +32,8 @@ impl LocalState {
 }
 
 fn is_small(commands: &[Command], state: &State, inner: &Inner) -> bool {
-    let (mut steps, mut matches) = (0, 0);
+    let mut steps = 0;
+    let mut matches = 0;
     let watches = inner.watches.counts().watches;
     commands.iter().all(|Command { operation, origin, .. }| {
         let Some(changes) = changes_of(operation, state, inner) else { return false };
@@ -40,6 +41,7 @@ fn is_small(commands: &[Command], state: &State, inner: &Inner) -> bool {
         if steps > STEPS_MAX {
             return false;
         }
+        // Count the watches by path only if there are so many that the worst case could exceed the limit.
         matches += if watches * STEPS_MAX > MATCHES_MAX && names_its_nodes(operation) {
             operation.paths().map(|path| inner.watches.matches_max(path)).sum()
         } else {

@@ -166,7 +166,7 @@ impl LocalState {
 
     /// Rejects a session's write outside the log. Its reply follows those of the earlier requests.
     ///
-    /// Returns false, without accepting the rejection, if `waiting_max` replies already wait for earlier writes.
+    /// Returns false if the caller must try again, because `waiting_max` replies already wait for earlier writes.
     pub fn reject_write(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -178,9 +178,9 @@ impl LocalState {
         let mut inner = self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return true };
-        match attached.in_flight.ends() {
+        match attached.in_flight.newest() {
             Some(_) if attached.deferred.len() >= waiting_max => return false,
-            Some((_, after_write)) => {
+            Some(after_write) => {
                 attached
                     .deferred
                     .push_back(Deferred { after_write, request: Unlogged::RejectedWrite { number, error } });
@@ -286,7 +286,8 @@ impl LocalState {
 
     /// Queues a heartbeat response after all events queued so far.
     pub fn queue_heartbeat_response(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
-        let (state, inner) = (self.state(), self.lock());
+        let state = self.state();
+        let inner = self.lock();
         if let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) {
             let zxid = state.zxid();
             let delivered_through = Position::after(zxid);
@@ -360,6 +361,7 @@ impl Inner {
                     self.wakes.push(Wake::Outbox(attached.outbox.clone()));
                 }
             }
+            // The reply is no longer cached, so there is nothing to send.
             CommandOutcome::Forgotten => {
                 attached.in_flight.applied(number);
             }

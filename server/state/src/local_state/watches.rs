@@ -82,7 +82,7 @@ impl LocalState {
     /// session has writes in flight, the read is deferred until immediately after the last of them is
     /// applied.
     ///
-    /// Returns false, without accepting the read, if `waiting_max` reads are already deferred.
+    /// Returns false if the caller must try again, because `waiting_max` reads are already deferred.
     pub fn read_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -90,12 +90,13 @@ impl LocalState {
         request: &ReadRequest,
         waiting_max: usize,
     ) -> bool {
-        let (state, mut inner) = (self.state(), self.lock());
+        let state = self.state();
+        let mut inner = self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return true };
-        match attached.in_flight.ends() {
+        match attached.in_flight.newest() {
             Some(_) if attached.deferred.len() >= waiting_max => return false,
-            Some((_, after_write)) => {
+            Some(after_write) => {
                 let request = Unlogged::Read { xid, request: request.clone() };
                 attached.deferred.push_back(Deferred { after_write, request });
             }
@@ -115,8 +116,8 @@ impl LocalState {
     /// Runs the reads deferred by [`LocalState::read_for_session`] whose preceding writes have been applied.
     pub(super) fn run_deferred_reads(&self, state: &State, inner: &mut Inner, session: SessionId) {
         let Some(attached) = inner.attached.get_mut(&session) else { return };
-        let due = match attached.in_flight.ends() {
-            Some((first, _)) => attached.deferred.partition_point(|read| read.after_write < first),
+        let due = match attached.in_flight.oldest() {
+            Some(oldest) => attached.deferred.partition_point(|read| read.after_write < oldest),
             None => attached.deferred.len(),
         };
         let due: Vec<Deferred> = attached.deferred.drain(..due).collect();
@@ -188,11 +189,13 @@ impl LocalState {
         since: Zxid,
         watches: &[(WatchKind, String)],
     ) {
-        let (state, mut inner) = (self.state(), self.lock());
+        let state = self.state();
+        let mut inner = self.lock();
         let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) else {
             return;
         };
-        let (watcher, outbox) = (attached.watcher, attached.outbox.clone());
+        let watcher = attached.watcher;
+        let outbox = attached.outbox.clone();
         let memory = inner.watches.check_memory(watcher, watches.iter().map(|(_, path)| path.as_str()));
         // The budget is not checked: a client that has moved here must keep the watches that it was granted.
         if let Err(error) = inner.watches.check_watch_limit(watcher, watches.len()).and(memory) {
@@ -209,7 +212,8 @@ impl LocalState {
                 }
                 Some((event, stat)) => {
                     let position = Position { zxid: NO_TRANSACTION, ordinal: 0 };
-                    let (path, value) = (path.as_str().into(), Value::NotKept);
+                    let path = path.as_str().into();
+                    let value = Value::NotKept;
                     let body = Arc::new(EventBody { position, kind: event, path, stat, value });
                     outbox.push(Outgoing::Event(WatchEvent {
                         body,
@@ -261,12 +265,10 @@ impl LocalState {
     /// Registers a watch for a watcher that has no session, and returns the current zxid. If the request sets
     /// `since`, the past events after that point are replayed first.
     pub fn watch(&self, watcher: WatcherId, request: &ReadRequest) -> Result<Zxid, Error> {
-        let (state, mut inner) = (self.state(), self.lock());
+        let state = self.state();
+        let mut inner = self.lock();
         let Some(reader) = inner.reader(watcher, None) else {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "cannot add the watch: the client's connection has ended",
-            ));
+            return Err(connection_ended());
         };
         let result = if is_watch_request(request) {
             Ok(ReadResult::Watch)
@@ -284,7 +286,8 @@ impl LocalState {
     /// so far. Returns `None` if events are still queued for the watcher, or if it has been removed. Used for
     /// watchers that have no session.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
-        let (state, inner) = (self.state(), self.lock());
+        let state = self.state();
+        let inner = self.lock();
         let known = inner.watchers.get(&watcher)?;
         (known.outbox.depth() == 0).then(|| Position::after(state.zxid()))
     }
@@ -365,10 +368,7 @@ impl Inner {
         let watcher = reader.watcher;
         // The connection may have ended during the read. Nothing would remove a watch that is added now.
         if !self.watchers.contains_key(&watcher) {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "cannot add the watch: the client's connection has ended",
-            ));
+            return Err(connection_ended());
         }
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
@@ -433,8 +433,9 @@ impl Inner {
         since: Position,
         with_value: bool,
     ) -> Result<bool, Error> {
-        let once = !matches!(kind, WatchKind::Persistent | WatchKind::Recursive);
-        let (outbox, caller) = (&reader.outbox, reader.caller());
+        let is_one_shot = !matches!(kind, WatchKind::Persistent | WatchKind::Recursive);
+        let outbox = &reader.outbox;
+        let caller = reader.caller();
         for change in state.changes_within(path, since)? {
             for (event, list) in Watches::replay(id, path, kind, with_value, &change) {
                 let event = filter_by_roles(state, &change, event, caller.identities);
@@ -450,16 +451,21 @@ impl Inner {
                         ));
                     }
                     outbox.push(Outgoing::Event(event));
-                } else if once && reader.reports_denials {
+                } else if is_one_shot && reader.reports_denials {
+                    // The watch's only event is withheld, so its client would wait forever.
                     return Err(Error::new(ErrorKind::NoAuth, path));
                 }
-                if once {
+                if is_one_shot {
                     return Ok(true);
                 }
             }
         }
         Ok(false)
     }
+}
+
+fn connection_ended() -> Error {
+    Error::new(ErrorKind::Unavailable, "cannot add the watch: the client's connection has ended")
 }
 
 /// Returns whether a request only concerns the connection's watches, and reads nothing.

@@ -21,8 +21,14 @@ pub struct InFlight {
     share: BacklogShare,
 }
 
-/// A write's number, its encoded command, the estimated bytes of command and reply, and when it was submitted.
-type Write = (WriteNumber, Bytes, usize, Instant);
+#[derive(Debug)]
+struct Write {
+    number: WriteNumber,
+    command: Bytes,
+    /// The estimated bytes of the command and its reply.
+    weight: usize,
+    submitted_at: Instant,
+}
 
 /// The maximum number of bytes by which an operation's reply can be larger than its request.
 const REPLY_OVERHEAD: usize = 256;
@@ -36,23 +42,19 @@ impl InFlight {
 
     /// Adds the next write, which contains `operations` operations. Write numbers must rise.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
-        debug_assert!(self.writes.back().is_none_or(|(last, ..)| *last < number));
+        debug_assert!(self.writes.back().is_none_or(|last| last.number < number));
         let weight = command.len() + REPLY_OVERHEAD * operations;
         self.weight += weight;
         self.share.set(self.weight);
-        self.writes.push_back((number, command, weight, Instant::now()));
+        self.writes.push_back(Write { number, command, weight, submitted_at: Instant::now() });
     }
 
     /// Removes all writes up to and including `number`. Returns whether `number` itself was in flight.
     pub fn applied(&mut self, number: WriteNumber) -> bool {
         let mut found = false;
-        while let Some((first, _, weight, _)) = self.writes.front() {
-            if *first > number {
-                break;
-            }
-            found = *first == number;
-            self.weight -= weight;
-            self.writes.pop_front();
+        while let Some(write) = self.writes.pop_front_if(|write| write.number <= number) {
+            found = write.number == number;
+            self.weight -= write.weight;
         }
         if self.writes.is_empty() {
             self.writes.shrink_to(IDLE_QUEUE_CAPACITY);
@@ -63,18 +65,24 @@ impl InFlight {
 
     /// Returns the oldest write and its age, if it has been in flight for at least `age_min`.
     pub fn older_than(&self, age_min: Duration) -> Option<(Bytes, Duration)> {
-        let (_, command, _, submitted) = self.writes.front()?;
-        Some(submitted.elapsed()).filter(|age| *age >= age_min).map(|age| (command.clone(), age))
+        let oldest = self.writes.front()?;
+        let age = oldest.submitted_at.elapsed();
+        (age >= age_min).then(|| (oldest.command.clone(), age))
     }
 
-    /// Returns the numbers of the oldest and the newest write in flight.
-    pub fn ends(&self) -> Option<(WriteNumber, WriteNumber)> {
-        Some((self.writes.front()?.0, self.writes.back()?.0))
+    /// Returns the number of the oldest write in flight.
+    pub fn oldest(&self) -> Option<WriteNumber> {
+        self.writes.front().map(|write| write.number)
+    }
+
+    /// Returns the number of the newest write in flight.
+    pub fn newest(&self) -> Option<WriteNumber> {
+        self.writes.back().map(|write| write.number)
     }
 
     /// Returns the encoded commands in order, so that they can be proposed again.
     pub fn commands(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.writes.iter().map(|(_, command, ..)| command.clone())
+        self.writes.iter().map(|write| write.command.clone())
     }
 
     /// Returns the number of writes in flight.

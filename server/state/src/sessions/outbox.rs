@@ -24,6 +24,10 @@ pub use crate::local_state::{Encoding, SharedRead};
 
 /// The estimated bytes of a queued message, without its paths, data and lists.
 pub(super) const MESSAGE_BYTES: usize = 128;
+/// The estimated bytes of each result in a transaction's reply, without its path.
+const WRITE_RESULT_BYTES: usize = 128;
+/// The estimated bytes of each element of a list in a read's reply, without its names and data.
+const ELEMENT_BYTES: usize = 64;
 
 /// Maximum number of queued messages. Beyond this, the connection is closed.
 const MESSAGES_MAX: usize = 256 * 1024;
@@ -180,6 +184,7 @@ impl Queue {
                 let mut shared_bytes = weight(&message);
                 match rest {
                     Some(rest) => self.entries.push_front(Entry::Events(rest)),
+                    // The cursor itself was not shared, and goes with its last event.
                     None => shared_bytes -= own_bytes,
                 }
                 (message, shared_bytes)
@@ -191,8 +196,16 @@ impl Queue {
         Some(message)
     }
 
+    /// Charges the backlog with the bytes that this queue does not share.
+    fn update_share(&mut self) {
+        self.share.set(self.bytes - self.shared_bytes);
+    }
+
     fn clear(&mut self) {
-        (self.entries, self.messages, self.bytes, self.shared_bytes) = (VecDeque::new(), 0, 0, 0);
+        self.entries = VecDeque::new();
+        self.messages = 0;
+        self.bytes = 0;
+        self.shared_bytes = 0;
         self.share.set(0);
     }
 }
@@ -252,12 +265,10 @@ impl Outbox {
         queue.wake_is_due |= is_first && quietly;
         let is_event = matches!(entry, Entry::Message(Outgoing::Event(_)) | Entry::Events(_));
         queue.push(entry);
-        let (messages, bytes) = (queue.messages, queue.bytes);
-        let own_bytes = bytes - queue.shared_bytes;
-        queue.share.set(own_bytes);
-        let excess = if messages > MESSAGES_MAX || bytes > BYTES_MAX {
+        queue.update_share();
+        let excess = if queue.messages > MESSAGES_MAX || queue.bytes > BYTES_MAX {
             Some(format!("over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"))
-        } else if is_event && messages > SHORT_MESSAGES_MAX && self.shared.backlog.is_full() {
+        } else if is_event && queue.messages > SHORT_MESSAGES_MAX && self.shared.backlog.is_full() {
             Some(format!("over {SHORT_MESSAGES_MAX} messages are queued, and client_memory_mb is used up"))
         } else {
             None
@@ -308,6 +319,7 @@ impl Outbox {
     /// writes are queued even if this returns false.
     pub fn has_capacity(&self) -> bool {
         let queue = self.shared.queue.lock();
+        // A closed queue discards new messages, so no caller needs to wait for it.
         queue.closed.is_some()
             || queue.bytes < SHORT_QUEUE_BYTES
             || (queue.bytes < READ_BYTES_MAX
@@ -397,8 +409,7 @@ impl OutboxReader {
                 entry => queue.push(entry),
             }
         }
-        let own_bytes = queue.bytes - queue.shared_bytes;
-        queue.share.set(own_bytes);
+        queue.update_share();
         self.shared.taken.notify_one();
         taken
     }
@@ -464,15 +475,15 @@ impl Shared {
         let mut queue = self.queue.lock();
         if !queue.entries.is_empty() {
             let capacity = queue.messages.min(max).min(TAKE_BYTES / MESSAGE_BYTES);
-            let (mut taken, bytes_before) = (Vec::with_capacity(capacity), queue.bytes);
+            let mut taken = Vec::with_capacity(capacity);
+            let bytes_before = queue.bytes;
             while taken.len() < max
                 && bytes_before - queue.bytes < TAKE_BYTES
                 && let Some(message) = queue.pop()
             {
                 taken.push(message);
             }
-            let bytes = queue.bytes - queue.shared_bytes;
-            queue.share.set(bytes);
+            queue.update_share();
             if queue.entries.is_empty() {
                 queue.entries.shrink_to(IDLE_QUEUE_CAPACITY);
             }
@@ -511,7 +522,9 @@ fn weight_of_error(error: &Error) -> usize {
 fn weight_of_write(result: &WriteResult) -> usize {
     match result {
         WriteResult::Created { path, .. } => path.len(),
-        WriteResult::Multi(results) => results.iter().map(|result| 128 + weight_of_write(result)).sum(),
+        WriteResult::Multi(results) => {
+            results.iter().map(|result| WRITE_RESULT_BYTES + weight_of_write(result)).sum()
+        }
         _ => 0,
     }
 }
@@ -521,20 +534,24 @@ pub fn weight_of_read(result: &ReadResult) -> usize {
     match result {
         ReadResult::Data { data, .. } => data.as_ref().map_or(0, |data| data.len()),
         ReadResult::Children { children, .. } => {
-            let of_child =
-                |child: &Child| 64 + child.name.len() + child.data.as_ref().map_or(0, |data| data.len());
+            let of_child = |child: &Child| {
+                ELEMENT_BYTES + child.name.len() + child.data.as_ref().map_or(0, |data| data.len())
+            };
             children.iter().map(of_child).sum()
         }
-        ReadResult::Multi(results) => {
-            results.iter().map(|part| 64 + part.as_ref().map_or_else(weight_of_error, weight_of_read)).sum()
-        }
+        ReadResult::Multi(results) => results
+            .iter()
+            .map(|part| ELEMENT_BYTES + part.as_ref().map_or_else(weight_of_error, weight_of_read))
+            .sum(),
         ReadResult::Ephemerals(paths) => paths.iter().map(String::len).sum(),
         ReadResult::Synced(path) => path.len(),
-        ReadResult::Acl { acl, .. } => acl.iter().map(|entry| 64 + entry.scheme.len() + entry.id.len()).sum(),
-        ReadResult::Identities(identities) => {
-            identities.iter().map(|identity| 64 + identity.scheme.len() + identity.id.len()).sum()
+        ReadResult::Acl { acl, .. } => {
+            acl.iter().map(|entry| ELEMENT_BYTES + entry.scheme.len() + entry.id.len()).sum()
         }
-        ReadResult::Sessions(sessions) => 64 * sessions.len(),
+        ReadResult::Identities(identities) => {
+            identities.iter().map(|identity| ELEMENT_BYTES + identity.scheme.len() + identity.id.len()).sum()
+        }
+        ReadResult::Sessions(sessions) => ELEMENT_BYTES * sessions.len(),
         _ => 0,
     }
 }
