@@ -28,7 +28,9 @@ fn is_principal(id: &str) -> bool {
 }
 
 fn is_distinguished_name(id: &str) -> bool {
-    let (mut start, mut is_quoted, mut characters) = (0, false, id.char_indices());
+    let mut start = 0;
+    let mut is_quoted = false;
+    let mut characters = id.char_indices();
     while let Some((index, character)) = characters.next() {
         match character {
             '\\' => match characters.next() {

@@ -81,7 +81,7 @@ impl Authenticator {
         // Only the identities of a connection are compared with `supers`.
         let is_of_connection = matches!(identity.scheme.as_str(), "ip" | "x509" | "spiffe" | "sasl");
         let mut identities = vec![identity];
-        if has_digest || is_of_connection && self.supers.iter().any(|named| roles::is(named, &identities)) {
+        if has_digest || (is_of_connection && self.supers.iter().any(|named| roles::is(named, &identities))) {
             identities.push(Identity::superuser());
         }
         identities
@@ -266,7 +266,7 @@ fn limit_groups(coordinator: &Coordinator, mut identities: Vec<Identity>) -> Res
     Ok(identities)
 }
 
-/// Members of earlier releases would apply the writes of a JWT's identities differently.
+/// Rejects JWTs until all members support them. Older ones would apply the writes of a JWT's identities differently.
 fn check_jwt_support(coordinator: &Coordinator) -> Result<(), Error> {
     if coordinator.view().cluster_version().supports_jwt() {
         return Ok(());

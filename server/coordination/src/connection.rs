@@ -30,6 +30,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// No session reaches this write number. A higher `acknowledged` only says that the client needs no earlier reply.
 const WRITE_NUMBER_MAX: WriteNumber = WriteNumber(1 << 56);
+/// The cluster counts its own session ids from 1, so they fit in this many bits. ZooKeeper's ids start with a server id
+/// and a time, and do not.
+const OWN_SESSION_ID_BITS: u32 = 32;
 
 /// The parameters of a client's connect request.
 #[derive(Clone, Debug)]
@@ -194,7 +197,8 @@ impl Sessions {
                 ));
             }
         };
-        // The local state keeps the sender only while this attempt has the session.
+        // The local state keeps the channel's sender only if this attempt has the session. A closed channel thus shows
+        // that the reply repeats that of another attempt, or that a later one has taken over.
         if request.is_some() && confirmed_at.has_changed().is_err() {
             return Ok(Opened::Earlier((attachment.session, attachment.password)));
         }
@@ -252,7 +256,8 @@ impl Sessions {
         result
     }
 
-    /// Returns the writes whose replies the client has although the log lacks them. Its previous member has rejected them.
+    /// Returns the writes that the client's previous member has rejected outside the log. The client acknowledges their
+    /// replies, although their numbers were never applied.
     fn skipped_earlier(&self, session: SessionId, acknowledged: WriteNumber) -> Option<Skipped> {
         let first = self.local.with_state(|state| state.session(session))?.last_applied.next();
         let has_skipped = (first..WRITE_NUMBER_MAX).contains(&acknowledged)
@@ -265,9 +270,10 @@ impl Sessions {
 
     /// Returns the timeout that ZooKeeper granted to an imported session, which this member's limits do not change.
     fn imported_timeout_ms(&self, session: SessionId) -> Option<u32> {
-        // The cluster counts its own ids from 1. ZooKeeper's start with a server id and a time.
-        let imported = (session.0 >> 32 != 0).then_some(session)?;
-        self.local.with_state(|state| Some(state.session(imported)?.timeout_ms))
+        if session.0 >> OWN_SESSION_ID_BITS == 0 {
+            return None;
+        }
+        self.local.with_state(|state| Some(state.session(session)?.timeout_ms))
     }
 
     /// Returns the operation that opens a session, if the limits allow the caller another one.

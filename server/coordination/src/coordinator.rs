@@ -49,7 +49,9 @@ impl Coordinator {
         metrics: Metrics,
         first_ticket: u64,
     ) -> Coordinator {
-        let (local, limits, metrics) = (Opaque::new(local), Opaque::new(limits), Opaque::new(metrics));
+        let local = Opaque::new(local);
+        let limits = Opaque::new(limits);
+        let metrics = Opaque::new(metrics);
         let view = Opaque::new(View { local: local.clone(), replica: replica.clone() });
         let availability = Opaque::new(Availability {
             is_ready: watch::Sender::new(false),

@@ -71,10 +71,12 @@ impl SessionTouches for Deadlines {
         let mut timers = self.timers.lock();
         let mut withheld = Vec::new();
         for &(session, epoch) in sessions {
-            // Skip sessions without a timer: they get a full timeout when the next scan finds them.
+            // A session without a timer gets a full timeout when the next scan finds it. A heartbeat with an older
+            // epoch comes from a replaced connection, and renews nothing.
             if let Some(timer) = timers.by_session.get_mut(&session)
                 && timer.epoch <= epoch
             {
+                // The proposed expiry may still commit. It has no effect on a session that was attached again.
                 if timer.ending.is_some() && timer.epoch == epoch {
                     withheld.push((session, epoch));
                     continue;
@@ -111,7 +113,8 @@ impl Deadlines {
         index: u64,
         sessions: impl Iterator<Item = SessionView>,
     ) -> Vec<Expiry> {
-        let (now, mut expiries) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut expiries = Vec::new();
         self.timers.lock().visit_timed_out(index, sessions, |session, timer| {
             let is_new = timer.ending.replace(now).is_none();
             expiries.push(Expiry { session, epoch: timer.epoch, is_new });
@@ -129,7 +132,7 @@ impl Deadlines {
 
     /// Starts the timers of a new term, each at its session's recorded silence.
     pub(super) fn begin_term(&self, sessions: impl Iterator<Item = SessionView>) {
-        // A heartbeat must either precede the new timers' start, or find them.
+        // Read the time under the lock, so that each heartbeat either precedes the timers' start or renews them.
         let mut timers = self.timers.lock();
         let now = Instant::now();
         *timers = Timers::default();
@@ -179,9 +182,11 @@ impl Timers {
             }
         };
         // The timers and the sessions are both sorted by id, so they can be merged in one pass.
-        let (mut sessions, mut new) = (sessions.peekable(), Vec::new());
+        let mut sessions = sessions.peekable();
+        let mut new = Vec::new();
         self.by_session.retain(|id, timer| {
             new.extend(std::iter::from_fn(|| sessions.next_if(|next| next.session < *id)));
+            // A session that was attached again loses its timer here, and gets a new one below.
             let same = sessions.next_if(|next| next.session == *id && next.epoch <= timer.epoch);
             same.inspect(|session| check(session, timer)).is_some()
         });

@@ -24,7 +24,7 @@ const SESSION_TICK: Duration = Duration::from_millis(200);
 const CHECKS_TICK: Duration = Duration::from_secs(1);
 /// The maximum number of records of silence in one command. Further ones follow in the next.
 const SILENCES_MAX: usize = 2048;
-/// An upper bound of the encoded size of a command, for each such record in it.
+/// An upper bound of the bytes that each such record adds to a command.
 const SILENCE_BYTES_MAX: usize = 64;
 
 impl Sessions {
@@ -103,7 +103,7 @@ impl Sessions {
         if !withdrawals.is_empty() {
             return Some(withdrawals);
         }
-        // A record that cannot be withdrawn would block a live client's heartbeats.
+        // Write no record unless its withdrawal can be written too. It would block a live client's heartbeats.
         if now < SESSION_TICK || self.availability.check_ready().is_err() {
             return None;
         }
@@ -123,9 +123,11 @@ impl Sessions {
 
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
     async fn expire_sessions(&self, term: u64, outages: &mut OutageDetector) {
-        let (local, deadlines) = (&self.local, &self.deadlines);
+        let local = &self.local;
+        let deadlines = &self.deadlines;
         let replica = &self.replica;
-        // A client that has lost its member needs a write to reconnect. Unobserved, this time counts as an outage.
+        // Expire nothing while writes fail, because a client that has lost its member needs a write to reconnect.
+        // Returning before `observe` makes this time count as an outage.
         let write_stall = *self.availability.write_stall.lock();
         if replica.write_rejection().is_some() || write_stall >= replica.timing().of_quorum().stall() {
             return;
@@ -147,6 +149,7 @@ impl Sessions {
             return;
         }
         if !self.has_quorum().await {
+            // Wait until the quorum is back, and then postpone the deadlines for the outage.
             if replica.read_barrier().await.is_ok() {
                 observe(Contact::now(replica));
             }

@@ -32,6 +32,7 @@ impl Authorizer {
     pub fn may_add_instances(&self, service: &ServiceName, identities: &[Identity]) -> bool {
         let acl_permits = |path: &str| self.acl_permits(path, Permissions::CREATE, identities);
         let namespace = format!("{}/{}", layout::ROOT, service.namespace());
+        // A missing parent would be created too, so the ACL of the nearest existing one also counts.
         let nearest = [service.path().as_str(), &namespace, layout::ROOT].into_iter().find_map(acl_permits);
         self.roles_permit(&service.instances_path(), Permissions::CREATE, identities)
             && acl_permits(&service.instances_path()) != Some(false)
@@ -79,11 +80,12 @@ impl Authorizer {
     }
 
     fn authorize_export(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+        // Most writes concern no export, and need not be classified.
         if !path.starts_with("/quorate/") || !path.contains("exports/") {
             return Ok(());
         }
         let below = path.strip_prefix(CONFIGURATION_EXPORTS).and_then(|rest| rest.strip_prefix('/'));
-        let closed = match (below.and_then(|below| below.split_once('/')), layout::classify(path)) {
+        let forbidden = match (below.and_then(|below| below.split_once('/')), layout::classify(path)) {
             (Some((_, prefix)), _) => (!self.may_change_values(prefix, identities))
                 .then(|| format!("the configuration {prefix} and all values below it")),
             (_, RegistryPath::Export(service, _)) => {
@@ -91,10 +93,10 @@ impl Authorizer {
             }
             _ => None,
         };
-        match closed.filter(|_| !self.view.with_state(|state| state.has_role(identities, Role::Admin))) {
-            Some(closed) => {
+        match forbidden.filter(|_| !self.view.with_state(|state| state.has_role(identities, Role::Admin))) {
+            Some(forbidden) => {
                 let detail =
-                    format!("changing this export needs the role admin, or the right to change {closed}");
+                    format!("changing this export needs the role admin, or the right to change {forbidden}");
                 Err(Error::new(ErrorKind::NoAuth, detail))
             }
             None => Ok(()),

@@ -49,7 +49,14 @@ struct Renewals {
 #[derive(Debug, Default)]
 struct Batch {
     touched: HashSet<(SessionId, AttachEpoch)>,
-    awaiting_response: Vec<(SessionId, AttachEpoch, u64)>,
+    awaiting_response: Vec<Heartbeat>,
+}
+
+#[derive(Debug)]
+struct Heartbeat {
+    session: SessionId,
+    epoch: AttachEpoch,
+    sequence: u64,
 }
 
 impl Heartbeats {
@@ -64,7 +71,7 @@ impl Heartbeats {
         let mut waiting = self.waiting.lock();
         waiting.touched.insert((session, epoch));
         if waiting.awaiting_response.len() < WAITING_MAX {
-            waiting.awaiting_response.push((session, epoch, sequence));
+            waiting.awaiting_response.push(Heartbeat { session, epoch, sequence });
         }
         drop(waiting);
         self.ready.notify_one();
@@ -193,7 +200,7 @@ impl Sessions {
             let confirmed = match result {
                 Ok(confirmed) => {
                     backoff.reset();
-                    // Another system now decides when these sessions expire.
+                    // A retired cluster must confirm no session, because another system now decides when they expire.
                     if let Err(retired) = self.local.cluster().check_active() {
                         self.local.disconnect_all(&retired);
                         continue;
@@ -214,14 +221,14 @@ impl Sessions {
                     self.heartbeats.touch(session, epoch);
                 }
             }
-            for (session, epoch, sequence) in awaiting_response {
+            for Heartbeat { session, epoch, sequence } in awaiting_response {
                 if is_confirmed(session, epoch) {
                     self.local.queue_heartbeat_response(session, epoch, sequence);
                 } else if is_attached(session, epoch) {
                     self.heartbeats.queue_heartbeat(session, epoch, sequence);
                 }
             }
-            // Batches that were in flight together have failed for one reason, which is worth one delay.
+            // Batches that were in flight together fail for the same reason, so only the first of them backs off.
             if has_failed && sent_at >= resumed_at {
                 backoff.wait().await;
                 resumed_at = Instant::now();

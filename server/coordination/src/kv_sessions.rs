@@ -27,7 +27,8 @@ impl Sessions {
 
     /// Expires the sessions that have a failed check, and renews those that depend on checks alone.
     pub(super) fn enforce_session_checks(&self, term: u64) {
-        let (mut failed, mut passing) = (Vec::new(), Vec::new());
+        let mut failed = Vec::new();
+        let mut passing = Vec::new();
         self.local.with_state(|state| {
             for kv in state.kv_sessions().filter(|kv| !kv.options.checks.is_empty()) {
                 let session = state.session(kv.id.session).map(|view| (view.session, view.epoch));

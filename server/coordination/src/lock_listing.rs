@@ -16,7 +16,7 @@ use crate::Reads;
 
 /// Maximum number of contenders described per lock in a list. Further contenders are only counted.
 const LISTED_MAX: usize = 20;
-/// The same for a lock that the caller has named.
+/// Maximum number of contenders described for a lock that the caller has named.
 const SHOWN_MAX: usize = 5_000;
 /// A contender's data is truncated to this many bytes.
 const DATA_BYTES_MAX: usize = 200;

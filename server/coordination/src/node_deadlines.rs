@@ -1,4 +1,4 @@
-//! An index of the deadlines of TTL and container nodes. Its work follows the nodes that change or are due.
+//! An index of the deadlines of TTL and container nodes. Its cost depends only on the nodes that change or are due.
 //!
 //! Times are durations since an origin that the caller chooses. A node's age counts from when this member first
 //! saw its current version. It ignores the node's mtime and the log's time, which come from wall clocks.
@@ -72,12 +72,14 @@ impl NodeDeadlines {
             self.queue(queue).remove(&(at, id));
         }
         let node = node?;
+        // A lock's node ages from the last change of its queue, and other nodes from their last write.
         let version = (node.czxid, if node.kind == Expirable::Lock { node.pzxid } else { node.mzxid });
         let since = earlier.filter(|timer| timer.version == version).map_or(now, |timer| timer.since);
         let deadline = node.childless.then(|| match node.kind {
             Expirable::Ttl { ttl_ms } => (Queue::Ttl, since + Duration::from_millis(ttl_ms.max(0) as u64)),
             Expirable::Lock => (Queue::Ttl, since + LOCK_UNUSED),
             Expirable::Container { ever_used: false } => (Queue::Containers, since + CONTAINER_UNUSED),
+            // A container that has lost its last child is due at once.
             Expirable::Container { ever_used: true } => (Queue::Containers, Duration::ZERO),
         });
         self.timers.insert(id, Timer { version, since, deadline });

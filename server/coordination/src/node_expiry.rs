@@ -28,9 +28,10 @@ const REMOVALS_PER_TICK_MAX: usize = 3_000;
 impl Sessions {
     /// Runs the timers of TTL and container nodes until the member stops.
     pub(super) async fn run_node_expiry(&self) {
-        let (local, replica) = (&self.local, &self.replica);
-        let (mut deadlines, mut clock) =
-            (NodeDeadlines::default(), QuorumClock::start(Contact::latest(replica)));
+        let local = &self.local;
+        let replica = &self.replica;
+        let mut deadlines = NodeDeadlines::default();
+        let mut clock = QuorumClock::start(Contact::latest(replica));
         let mut containers_next = Instant::now();
         loop {
             // On the shared ticker, a TTL of whole seconds would end just after a tick, and wait for the next.

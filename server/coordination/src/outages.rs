@@ -105,14 +105,16 @@ impl QuorumClock {
         QuorumClock { counted: Duration::ZERO, ticked: Instant::now(), contact }
     }
 
-    /// Takes back the time since the last tick if it was part of an outage. Call this once per `period`.
+    /// Counts the time since the last tick, unless it was part of an outage. Call this once per `period`.
     pub fn tick(&mut self, period: Duration, contact: Contact) {
         let now = Instant::now();
         let passed = now - std::mem::replace(&mut self.ticked, now);
         let earlier = std::mem::replace(&mut self.contact, contact);
         if earlier.is_recent() && contact.is_recent() && passed <= period + contact.gap_max {
+            // A quorum was reachable at both ticks, and this process has not paused in between.
             self.counted += passed;
         } else if contact.age < earlier.age {
+            // A quorum has responded after a gap.
             self.counted += passed.min(GAP_COUNTED);
         }
     }

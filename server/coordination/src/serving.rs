@@ -112,7 +112,8 @@ impl Availability {
     /// member is stale (possibly out of date), the task also fails pending writes, and disconnects the
     /// sessions that have a watch or a write in flight.
     pub async fn run_serving(&self) {
-        let (mut serving, mut log) = (self.replica.serving(), StateLog::default());
+        let mut serving = self.replica.serving();
+        let mut log = StateLog::default();
         let mut applied = 0;
         let mut progress_at = Instant::now();
         loop {
@@ -128,6 +129,7 @@ impl Availability {
             let ready = self.check_ready();
             self.metrics.gauges.has_leader.set(ready.is_ok().into());
             self.is_ready.send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
+            // `Overloaded` means that the disks are full, which does not keep sessions from reading and renewing.
             let serves = ready.as_ref().err().is_none_or(|error| error.kind == ErrorKind::Overloaded);
             self.serves_sessions.send_if_modified(|was| std::mem::replace(was, serves) != serves);
             if let Serving::Stale(reason) = state {

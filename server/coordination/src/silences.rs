@@ -98,7 +98,8 @@ impl Silences {
             if epoch_of(session) != Some(epoch) || !AutomaticAction::RecordSilence.attempt() {
                 return false;
             }
-            // An election loses the time since the last record: at most half of the term, or an eighth of the timeout.
+            // The next leader continues from the last record, and so misses the silence after it. This interval limits
+            // that error to half of the term, and to an eighth of the timeout.
             unheard.record_at = now + now.min(unheard.timeout / 8);
             unheard.may_be_recorded = true;
             let silent = (unheard.inherited + now).min(unheard.timeout);

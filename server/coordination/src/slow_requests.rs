@@ -33,7 +33,8 @@ impl SlowRequests {
 
     fn log(&self, replica: &Replica, request: &str, client: &[Identity], path: &str, took: Duration) {
         if self.0.admit() {
-            let (client, waited_for) = (client_name(client), cause(replica, took));
+            let client = client_name(client);
+            let waited_for = cause(replica, took);
             tracing::warn!(
                 request,
                 client,
@@ -46,15 +47,16 @@ impl SlowRequests {
     }
 }
 
-/// Returns the first measured delay that explains a good part of `took`.
+/// Returns the first measured delay that explains at least a quarter of `took`.
 fn cause(replica: &Replica, took: Duration) -> String {
-    let (timing, status) = (replica.timing(), replica.own_status());
+    let timing = replica.timing();
+    let status = replica.own_status();
     let explains = |delay: &Duration| *delay >= took / 4;
     let sync = Some(timing.slowest_sync()).filter(explains);
     let distances = replica.members().into_iter().filter_map(|member| timing.round_trip(member.id.0));
     let round_trip = distances.filter(|delay| !delay.is_zero()).min().filter(explains);
-    let (queued, unapplied) =
-        (replica.proposal_queue_depth(), replica.committed_index().saturating_sub(status.applied_index));
+    let queued = replica.proposal_queue_depth();
+    let unapplied = replica.committed_index().saturating_sub(status.applied_index);
     match (sync, round_trip) {
         // Pauses also lengthen the other measurements.
         _ if timing.of_quorum().is_starved() => {

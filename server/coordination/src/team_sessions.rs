@@ -22,7 +22,7 @@ impl Sessions {
             state.session(session).filter(|_| state.team_of_session(session).is_none())
         });
         let Some(view) = uncharged else { return Ok(()) };
-        // As in apply, a session that holds something was admitted earlier.
+        // As in apply, the limit does not end a session that already has ephemeral nodes.
         let mut charged = if view.ephemerals == 0 { self.local.admit_session(identities) } else { Ok(()) };
         if charged.is_ok() {
             let reply =

@@ -48,7 +48,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const APPEND_TIMEOUT: Duration = Duration::from_secs(28);
 /// How often the member checks whether pending writes must be proposed again, once it suspects a loss.
 const RESEND_TICK: Duration = Duration::from_millis(100);
-/// How often it looks for stalled writes otherwise.
+/// How often it checks for stalled writes otherwise.
 const QUIET_TICK: Duration = Duration::from_secs(1);
 
 impl Writes {
@@ -71,9 +71,10 @@ impl Writes {
         admitted.inspect_err(|rejection| {
             self.authorizer.audit_rejected_write(&operation, &identities, rejection)
         })?;
-        let operation = match self.foresees_denial(&operation, &identities) {
-            true => Box::pin(self.confirm_denial(operation, &identities)).await?,
-            false => operation,
+        let operation = if self.foresees_denial(&operation, &identities) {
+            Box::pin(self.confirm_denial(operation, &identities)).await?
+        } else {
+            operation
         };
         match &self.claimant {
             None => self.call(self.next_ticket(), identities, operation, request, None).await,
@@ -92,14 +93,14 @@ impl Writes {
         (error.kind == ErrorKind::Overloaded).then_some(error)
     }
 
-    /// Returns whether an earlier attempt of a call has taken effect. Its retry must get that response.
+    /// Returns whether an earlier attempt of a call has taken effect, or its request id is too old to tell.
     async fn is_repeated(&self, origin: &Origin) -> Result<bool, Error> {
         let Origin::Call { request: Some(request), .. } = origin else { return Ok(false) };
         self.reads.wait_fresh(Consistency::Linearizable).await?;
         Ok(self.local.with_state(|state| state.has_request(request) || state.is_request_expired(request)))
     }
 
-    /// Returns whether this member's state denies a write that has a value.
+    /// Returns whether this member's state denies a write that carries values. Those should stay out of the log.
     pub(super) fn foresees_denial(&self, operation: &Operation, identities: &[Identity]) -> bool {
         self.local.with_state(|state| state.without_denied_values(operation, identities)).is_some()
     }
@@ -199,6 +200,7 @@ impl Writes {
             self.local.with_state(|state| state.check_imports(&operation, &identities))?;
         }
         let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
+        // A call is resent only if apply detects its second copy. A fenced one must not reach another leader.
         let is_resent = (request.is_some() || self.claimant.is_some()) && fence.is_none();
         let origin = match &self.claimant {
             None => Origin::Call { member: self.member, ticket, request },
@@ -206,6 +208,7 @@ impl Writes {
         };
         let command = {
             let command = Command { origin, identities: identities.into(), operation };
+            // The retry of a call that has taken effect must get its first response, not a rejection.
             if let Some(error) = self.throttled(&command)
                 && !Box::pin(self.is_repeated(&command.origin)).await?
             {

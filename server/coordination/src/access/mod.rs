@@ -34,6 +34,9 @@ use quorate_state::load::Usage;
 
 use crate::Authorizer;
 
+/// Limits the log lines about failed logins. Further failures are still counted and audited.
+const FAILED_LOGIN_LINES: Rate = Rate { burst: 30, refill: 1, interval: Duration::from_secs(10) };
+
 /// Receives audit events for requests that never enter the Raft log, such as reads and failed logins.
 /// Implementations must not block.
 pub trait Auditor: Send + Sync + Debug {
@@ -126,12 +129,9 @@ impl Authorizer {
         &self.access.passwords
     }
 
-    /// Returns whether the log has room for another failed login.
+    /// Returns whether the rate limit allows logging another failed login.
     pub(crate) fn may_log_failed_login(&self) -> bool {
-        self.access
-            .failed_logins
-            .lock()
-            .take((), Rate { burst: 30, refill: 1, interval: Duration::from_secs(10) })
+        self.access.failed_logins.lock().take((), FAILED_LOGIN_LINES)
     }
 
     /// Returns the issuers whose JWTs this member accepts.

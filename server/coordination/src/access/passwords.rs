@@ -107,7 +107,8 @@ impl Passwords {
         let is_right = match verification.is_right.get() {
             Some(is_right) => *is_right,
             None => {
-                let (stored, password) = (stored.map(str::to_owned), password.to_vec());
+                let stored = stored.map(str::to_owned);
+                let password = password.to_vec();
                 // The thread stores the result, so that a client that has timed out finds it when it retries.
                 let compute = move || {
                     let _permit = permit;
@@ -158,6 +159,7 @@ impl Tables {
             let detail = format!("too many wrong passwords; try again in {} s", GUESSES.interval.as_secs());
             return Err(Error::new(ErrorKind::Throttled, detail));
         }
+        // Keep the correct passwords, unless they alone fill half of the cache.
         if self.results.len() >= ENTRIES_MAX {
             self.results.retain(|_, result| result.is_right.get() == Some(&true));
             if self.results.len() >= ENTRIES_MAX / 2 {

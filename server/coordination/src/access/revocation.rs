@@ -104,30 +104,31 @@ impl Authorizer {
         let now = self.access();
         super::check_connection(now.policy().connections, &grant.caller)?;
         let before = std::mem::replace(&mut grant.access, now.clone());
-        let role = |access: &Access| match self.limits.requires_roles || access.policy().requires_roles() {
-            true => access.built_in_role(&grant.identities),
-            false => Some(Role::Admin),
+        // Unless roles are required, every caller may do what an admin may.
+        let role = |access: &Access| {
+            let requires_roles = self.limits.requires_roles || access.policy().requires_roles();
+            if requires_roles { access.built_in_role(&grant.identities) } else { Some(Role::Admin) }
         };
         let must_end = match grant.dependency {
             _ if Arc::ptr_eq(&before, &now) => false,
             Dependency::None => false,
             Dependency::Role => role(&now) < role(&before),
             Dependency::Rules | Dependency::View => {
-                let (had, has) = (before.rules_of(&grant.identities), now.rules_of(&grant.identities));
+                let had = before.rules_of(&grant.identities);
+                let has = now.rules_of(&grant.identities);
                 // Whether the caller may access the paths that no rule covers.
                 let default =
                     |access: &Access| !access.policy().denies_by_default || role(access) == Some(Role::Admin);
-                let has_lost = !had.is_subset(&has) || default(&before) && !default(&now);
-                has_lost || ends_on_gain && (had != has || default(&before) != default(&now))
+                let has_lost = !had.is_subset(&has) || (default(&before) && !default(&now));
+                let has_changed = || had != has || default(&before) != default(&now);
+                has_lost || (ends_on_gain && has_changed())
             }
         };
-        match must_end {
-            true => Err(Error::new(
-                ErrorKind::Unavailable,
-                "the caller's roles have changed; send the request again",
-            )),
-            false => Ok(()),
+        if must_end {
+            let detail = "the caller's roles have changed; send the request again";
+            return Err(Error::new(ErrorKind::Unavailable, detail));
         }
+        Ok(())
     }
 
     /// Wakes [`Authorizer::until_revoked`] when roles change, and disconnects the sessions and watchers whose

@@ -36,7 +36,7 @@ use crate::read::{check_paths, required_consistency};
 
 /// Maximum number of requests taken from an inbox in one batch.
 pub(super) const BATCH_MAX: usize = 512;
-/// How often in one timeout requests renew their session at most.
+/// A session's requests renew it at most this many times within its timeout.
 const TOUCHES_PER_TIMEOUT: u32 = 20;
 /// How long a session may serve reads before it yields to the other connections on its worker thread.
 const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -60,7 +60,16 @@ pub(super) struct SessionLoop {
     pub has_written: bool,
 }
 
-/// The latest writes, if they were rejected outside the log. One command uses up their numbers before the next write.
+/// A read that waits to be served together with the reads that follow it.
+struct PendingRead {
+    xid: u64,
+    request: ReadRequest,
+    consistency: Consistency,
+    _permit: RequestPermit,
+}
+
+/// The session's latest writes, if they were rejected outside the log. Write numbers must have no gap, so an
+/// [`Operation::SkipWrites`] for them precedes the next write.
 pub(super) struct Skipped {
     pub first: WriteNumber,
     pub error: Error,
@@ -74,13 +83,15 @@ struct Detached;
 impl SessionLoop {
     pub async fn run(mut self, requests: InboxReceiver) {
         // After the client has half-closed the connection, still respond to its earlier requests.
-        if self.serve(requests).await.is_ok() && self.wait_in_flight(0, 0).await.is_ok() {
+        if self.serve(requests).await.is_ok() && self.wait_for_writes().await.is_ok() {
             self.outbox.finish();
         }
     }
 
     async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Detached> {
-        let (sessions, (session, epoch), touch_interval) = (self.sessions.clone(), self.id, self.timeout / 3);
+        let sessions = self.sessions.clone();
+        let (session, epoch) = self.id;
+        let touch_interval = self.ping_interval();
         let mut taken = Vec::new();
         let mut touch_due = Instant::now();
         while requests.recv_many(&mut taken, BATCH_MAX).await > 0 {
@@ -119,7 +130,7 @@ impl SessionLoop {
         for waiting in taken.drain(..) {
             match *waiting.incoming {
                 Incoming::Read { xid, request, consistency } => {
-                    reads.push((xid, request, consistency, waiting.permit));
+                    reads.push(PendingRead { xid, request, consistency, _permit: waiting.permit });
                     continue;
                 }
                 Incoming::Write { number, acknowledged, operation } => {
@@ -129,7 +140,7 @@ impl SessionLoop {
                 Incoming::Heartbeat { sequence } => self.sessions.heartbeat(session, epoch, sequence),
                 Incoming::Rearm { xid, since, watches } => {
                     self.serve_reads(&mut reads).await?;
-                    self.wait_in_flight(0, 0).await?;
+                    self.wait_for_writes().await?;
                     let limits = &self.sessions.limits;
                     let checked = watches.iter().try_for_each(|(_, path)| limits.check_path(path));
                     if checked.is_ok() {
@@ -145,7 +156,7 @@ impl SessionLoop {
                 }
                 Incoming::Identified { xid, identities } => {
                     self.serve_reads(&mut reads).await?;
-                    self.wait_in_flight(0, 0).await?;
+                    self.wait_for_writes().await?;
                     let mut all = self.identities.to_vec();
                     let merged = merge_identities(&mut all, &identities);
                     self.identities = all.into();
@@ -156,7 +167,7 @@ impl SessionLoop {
                 }
                 Incoming::Rejected { xid, error } => {
                     self.serve_reads(&mut reads).await?;
-                    self.wait_in_flight(0, 0).await?;
+                    self.wait_for_writes().await?;
                     self.respond_to_read(xid, Err(error));
                 }
             }
@@ -185,11 +196,12 @@ impl SessionLoop {
         let limits = &self.sessions.limits;
         let bytes =
             if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
+        // This write counts towards the limit too.
         self.wait_in_flight(limits.session_writes - 1, bytes).await?;
         let is_denial_foreseen = self.sessions.writes.foresees_denial(&operation, &self.identities);
         if is_denial_foreseen {
             // An earlier write of the session may grant the right.
-            self.wait_in_flight(0, 0).await?;
+            self.wait_for_writes().await?;
         }
         let previous = std::mem::replace(&mut self.submitted, number);
         let command = self
@@ -205,6 +217,7 @@ impl SessionLoop {
             )
             .await
             .map_err(|error| self.end(error))?;
+        // A flood of rejected writes must not fill the log, so this member replies by itself.
         if self.may_skip(number, acknowledged)
             && let Some(error) = self.early_rejection(&command)
         {
@@ -230,7 +243,8 @@ impl SessionLoop {
 
     /// Returns why a write should stay out of the log, and audits a throttled one.
     fn early_rejection(&self, command: &Command) -> Option<Error> {
-        // Other clients wait for disk space, because they would not repeat a release.
+        // The writes of sessions without claims wait for disk space instead, because their clients would not retry the
+        // release of a lock.
         if self.kind == SessionKind::WithClaims
             && let Some(why) = self.sessions.replica.write_rejection()
         {
@@ -251,26 +265,24 @@ impl SessionLoop {
 
     /// Serves a run of consecutive reads, ordered after the session's earlier writes and sharing one read
     /// barrier.
-    async fn serve_reads(
-        &mut self,
-        reads: &mut Vec<(u64, ReadRequest, Consistency, RequestPermit)>,
-    ) -> Result<(), Detached> {
+    async fn serve_reads(&mut self, reads: &mut Vec<PendingRead>) -> Result<(), Detached> {
         if reads.is_empty() {
             return Ok(());
         }
-        if !reads.iter().all(|(_, request, consistency, _)| self.is_between_writes(request, *consistency)) {
-            self.wait_in_flight(0, 0).await?;
+        if !reads.iter().all(|read| self.is_between_writes(&read.request, read.consistency)) {
+            self.wait_for_writes().await?;
         }
         let mut is_linearizable = false;
         let mut at_least = None;
-        for (_, request, consistency, _) in reads.iter() {
-            match self.consistency_of(request, *consistency) {
+        for read in reads.iter() {
+            match self.consistency_of(&read.request, read.consistency) {
                 Consistency::Linearizable => is_linearizable = true,
                 Consistency::AtLeast(zxid) => at_least = at_least.max(Some(zxid)),
                 Consistency::Session => {}
             }
         }
-        let (began, mut fresh) = (Instant::now(), Ok(()));
+        let began = Instant::now();
+        let mut fresh = Ok(());
         if is_linearizable {
             fresh = self.sessions.reads.wait_fresh(Consistency::Linearizable).await;
         }
@@ -282,15 +294,17 @@ impl SessionLoop {
             return Err(self.end(reason.into()));
         }
         let local = &self.sessions.local;
+        // Deferred reads run during apply and cannot wait, so their replies must fit the outbox's reserve.
         let waiting_max = (RESERVED_REPLY_BYTES / self.sessions.limits.znode_bytes.max(1)).max(1);
         let now = Instant::now();
         if fresh.is_ok() {
-            let (path, took) = (path_of(&reads[0].1), now - began);
+            let path = path_of(&reads[0].request);
+            let took = now - began;
             self.sessions.reads.slow.read(&self.sessions.replica, &self.identities, path, took);
         }
         let mut slice_end = now + TIME_SLICE;
-        let backlog_deadline = slice_end + self.timeout / 3;
-        for (xid, request, consistency, _permit) in reads.drain(..) {
+        let backlog_deadline = slice_end + self.ping_interval();
+        for PendingRead { xid, request, consistency, _permit } in reads.drain(..) {
             if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
             }
@@ -311,7 +325,7 @@ impl SessionLoop {
                     }
                 }
                 Some(error) => {
-                    self.wait_in_flight(0, 0).await?;
+                    self.wait_for_writes().await?;
                     self.respond_to_read(xid, Err(error));
                 }
             }
@@ -357,7 +371,7 @@ impl SessionLoop {
     async fn wait_outbox_capacity(&self) -> Result<(), Detached> {
         let mut taken = Instant::now();
         while !self.outbox.has_capacity() {
-            match timeout(self.timeout / 3, self.outbox.taken()).await {
+            match timeout(self.ping_interval(), self.outbox.taken()).await {
                 Ok(()) => taken = Instant::now(),
                 Err(_) if taken.elapsed() < SLOW_CLIENT_TIMEOUT => {}
                 Err(_) => self.outbox.close(Error::new(
@@ -383,6 +397,16 @@ impl SessionLoop {
     fn respond_to_read(&self, xid: u64, result: Result<ReadResult, Error>) {
         let zxid = self.sessions.local.progress_now().zxid;
         self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
+    }
+
+    /// Returns the interval at which ZooKeeper's clients ping, which is a third of the session's timeout.
+    fn ping_interval(&self) -> Duration {
+        self.timeout / 3
+    }
+
+    /// Waits until this member has applied all of the session's writes.
+    fn wait_for_writes(&self) -> impl Future<Output = Result<(), Detached>> {
+        self.wait_in_flight(0, 0)
     }
 
     /// Waits until the session has at most `count_max` writes in flight, with a total size of at most

@@ -49,7 +49,7 @@ impl Claimant {
         let _permit = self.in_flight.acquire().await;
         while !self.outbox.is_closed() {
             match writes.call(writes.next_ticket(), identities.clone(), operation.clone(), None, None).await {
-                // The write was lost on its way, and a later one has overtaken its second copy.
+                // The write was lost, and a later one has overtaken its resent copy. Retry it with a new ticket.
                 Ok(reply)
                     if reply
                         .result
@@ -65,6 +65,7 @@ impl Claimant {
                 outcome => return outcome,
             }
         }
+        // The connection has ended, which cancels the caller.
         std::future::pending().await
     }
 }
