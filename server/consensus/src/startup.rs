@@ -53,6 +53,8 @@ pub const LOG: &str = "log";
 pub const CHECKPOINT: &str = "checkpoint";
 /// The directory of the snapshot files in the data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
+/// The hash seed for a state that is only checked or copied. Its index serves no client, so any seed will do.
+pub(crate) const OFFLINE_INDEX_SEED: u64 = 0;
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
@@ -294,7 +296,8 @@ pub async fn start_raft(
         elector,
         timing,
     };
-    let (mut tail, maintenance) = (log.reader(), log.maintenance());
+    let mut tail = log.reader();
+    let maintenance = log.maintenance();
     let machine = StateMachine::new(local.clone(), snapshots.clone(), metrics.clone(), applied, membership);
     let raft = QuorateRaft::new(config.member.0, Arc::new(raft_config), network.clone(), log, machine)
         .await
@@ -328,8 +331,8 @@ pub async fn start_raft(
 }
 
 /// Returns the stored vote. A directory that a release up to 0.5.0 has restored has a checkpoint at `applied`
-/// but no vote, so one is stored
-/// for the checkpoint's term: Raft requires that a new leader's term is above that of every entry.
+/// but no vote, so one is stored for the checkpoint's term: Raft requires that a new leader's term is above that of
+/// every entry.
 async fn restore_vote(log: &mut LogStore, applied: Option<LogId>) -> std::io::Result<Option<Vote>> {
     match (log.reader().read_vote().await?, applied) {
         (None, Some(LogId { leader_id, .. })) => {
@@ -345,12 +348,12 @@ async fn restore_vote(log: &mut LogStore, applied: Option<LogId>) -> std::io::Re
 /// whose own disk lacks that boot has been rolled back. This holds even for uncommitted entries, because a
 /// member saves a boot to its disk before proposing it.
 async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Boot>, StorageError> {
-    let mut boot_counter = BTreeMap::new();
+    let mut boots = BTreeMap::new();
     let mut next = applied + 1;
     loop {
         let entries = log.limited_get_log_entries(next, u64::MAX).await;
         let entries = entries.map_err(|error| StorageError::Raft(error.to_string()))?;
-        let Some(last) = entries.last() else { return Ok(boot_counter) };
+        let Some(last) = entries.last() else { return Ok(boots) };
         next = last.log_id.index + 1;
         for entry in &entries {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
@@ -358,7 +361,7 @@ async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, B
             let Ok((_, commands)) = Batch::parse(&payload.0) else { continue };
             for command in commands.flatten() {
                 if let Operation::Started { member, start } = command.operation {
-                    let latest = boot_counter.entry(member.0).or_insert(start);
+                    let latest = boots.entry(member.0).or_insert(start);
                     *latest = start.max(*latest);
                 }
             }

@@ -32,6 +32,7 @@ use super::{BootstrapError, Bootstrapped, bootstrap_or_join, check_empty, is_ign
 use crate::Replica;
 use crate::config::ReplicaConfig;
 use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
+use crate::peers::NO_MEMBER;
 use crate::peers::occupant::{self, KnownCluster, Occupant, Survey};
 use crate::reads::serving::Serving;
 
@@ -70,9 +71,10 @@ pub async fn assign(
     if stored()?.is_none() {
         check_empty(&DiskFiles, directory)?;
     }
-    let (mut backoff, log) = (Backoff::BACKGROUND, LogThrottle::default());
+    let mut backoff = Backoff::BACKGROUND;
+    let log = LogThrottle::default();
     loop {
-        switch.set(Arc::new(Occupant::empty(config, 0)));
+        switch.set(Arc::new(Occupant::empty(config, NO_MEMBER)));
         let reason = match choose(config, stored()?.as_ref(), &peers.survey().await) {
             Err(reason) => reason,
             Ok(chosen) => tokio::select! {
@@ -97,7 +99,8 @@ pub async fn assign(
 /// Resolves when one of the configured `peers` confirms that this member's data is obsolete.
 pub async fn until_obsolete(replica: &Replica, config: &ReplicaConfig) {
     let mut peers = Peers::new(config, replica.peers().transport.as_ref());
-    let (mut serving, mut backoff) = (replica.serving(), Backoff::BACKGROUND);
+    let mut serving = replica.serving();
+    let mut backoff = Backoff::BACKGROUND;
     loop {
         // The sender lives as long as the replica.
         let _ = serving.wait_for(|serving| *serving != Serving::Current).await;
@@ -125,7 +128,8 @@ impl<'a> Peers<'a> {
         let others = peers.iter().filter(|peer| **peer != advertise.peer).cloned().collect();
         let survey =
             occupant::survey(self.transport, cluster_id::by_name(cluster_name), others, self.timeout).await;
-        // No delay is measured yet. One member's response is enough, so a dead peer then prolongs nothing.
+        // No delay is measured yet, so the timeout may be too short. It grows only while no member of a cluster
+        // responds, because one response is enough.
         if newest(&survey).is_none()
             && survey.values().any(|found| matches!(found, Err(PeerError::Timeout(_))))
         {
@@ -165,9 +169,11 @@ fn choose(
         {
             // The others have completed a bootstrap in which this disk took part.
             Some(_) if cluster.members.is_empty() => {}
+            // This disk took part in the bootstrap, and its id is still in the cluster.
             Some(record) if cluster.members.contains_key(&record.id) => {
                 return Ok(with_id(config, record.id, false, cluster.members.clone()));
             }
+            // Any other disk may only take the id of a learner that was added for this address.
             _ => {
                 let offered = cluster
                     .members
@@ -196,6 +202,7 @@ fn choose(
     for (id, peer) in (1..).zip(&config.peers) {
         let waiting = |reason: &str| format!("the first start needs all peers; waiting for {peer}: {reason}");
         let address = match survey.get(peer) {
+            // The survey omits only this member's own address.
             None => own,
             Some(Err(error)) => return Err(waiting(&error.to_string())),
             Some(Ok(found)) if found.address.peer != *peer => {
@@ -213,6 +220,7 @@ fn choose(
 
 /// Returns the configuration of the member whose data directory has `record`.
 fn as_existing(config: &ReplicaConfig, record: &BootstrapRecord, survey: &Survey) -> ReplicaConfig {
+    // The record lists only the initial members, so any other member has joined.
     if !record.incarnation_ids.contains_key(&record.id) {
         return with_id(config, record.id, true, contacts(config, survey));
     }
@@ -244,11 +252,12 @@ fn clusters(survey: &Survey) -> impl Iterator<Item = &KnownCluster> {
     survey.values().flatten().filter_map(|found| found.cluster.as_ref())
 }
 
+/// Returns the latest membership that a peer knows. A restored cluster is newer than the one that it came from.
 fn newest(survey: &Survey) -> Option<&KnownCluster> {
     clusters(survey).max_by_key(|cluster| (cluster.ancestors.len(), cluster.index))
 }
 
-/// Returns whether `member` was removed from `cluster`, or a restored cluster has taken that one's place. One
+/// Returns whether `member` was removed from `cluster`, or a restored cluster has replaced `cluster`. One
 /// restored member may be a mistake, but a second one was added by an admin.
 fn is_obsolete(survey: &Survey, cluster: u128, member: u64) -> bool {
     let is_successor = |known: &&KnownCluster| known.ancestors.contains(&cluster) && known.members.len() > 1;

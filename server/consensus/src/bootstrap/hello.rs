@@ -140,7 +140,8 @@ impl Bootstrap {
         &self,
         switch: &PeerSwitch,
     ) -> Result<(u128, BTreeMap<u64, IncarnationId>), BootstrapError> {
-        let (mut round, mut backoff) = (0_u32, Backoff::default());
+        let mut round = 0_u32;
+        let mut backoff = Backoff::default();
         loop {
             match self.round().await? {
                 None => return Ok((self.id()?, self.known_incarnation_ids())),
@@ -188,6 +189,7 @@ impl Bootstrap {
                 }
                 Ok(Hello::Member { incarnation_ids, members }) => {
                     let is_mine = incarnation_ids.get(&self.member) == Some(&self.incarnation_id);
+                    // The peer has completed the bootstrap with this disk, but has yet to report the cluster id.
                     if is_mine && !self.has_reported_id(*peer) {
                         pending_peers.push(format!("{peer} ({})", address.peer));
                         continue;
@@ -233,6 +235,7 @@ impl Bootstrap {
             match response {
                 Ok(Hello::Member { incarnation_ids, members }) => {
                     return match members.get(&self.member) {
+                        // A voter with an empty disk has forgotten its votes. A learner has none to forget.
                         Some(true) => Err(self.disk_lost(&incarnation_ids, &members)),
                         Some(false) if self.has_reported_id(*peer) => {
                             *self.incarnation_ids.lock() = incarnation_ids;

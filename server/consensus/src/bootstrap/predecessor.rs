@@ -1,7 +1,7 @@
 //! Keeps a restored or recovered member from serving beside the cluster that it was meant to replace, or beside another
 //! member that was restored at the same time.
 //!
-//! Clients that list both would be given the same lock twice. Peers that do not respond prove nothing, and must not
+//! Clients that list both would be given the same lock twice. An unreachable peer shows nothing, and must not
 //! block a recovery, so the check cannot see a cluster behind a partition. It is repeated until the member has peers.
 
 use std::collections::BTreeSet;
@@ -18,6 +18,7 @@ use quorate_transport::peer::{PeerSwitch, PeerTransport};
 use super::{BootstrapError, cluster_id};
 use crate::Replica;
 use crate::config::ReplicaConfig;
+use crate::peers::NO_MEMBER;
 use crate::peers::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use crate::peers::occupant::{self, KnownCluster, Occupant, Survey};
 use crate::startup::Started;
@@ -34,10 +35,11 @@ pub async fn check(
     started: &Started,
     switch: &PeerSwitch,
 ) -> Result<(), BootstrapError> {
-    let (own, transport) = (started.network.cluster, started.network.transport.as_ref());
-    if started.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count()).await
-        != Ok(1)
-    {
+    let own = started.network.cluster;
+    let transport = started.network.transport.as_ref();
+    let voter_count =
+        started.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count()).await;
+    if voter_count != Ok(1) {
         return Ok(());
     }
     // Responding before asking ensures that of two members that start together, at least one sees the other.
@@ -71,7 +73,8 @@ pub async fn check(
 
 /// Resolves if several configured peers regain the quorum of another cluster while this restored member is alone.
 pub async fn until_found(replica: &Replica, config: &ReplicaConfig) -> BootstrapError {
-    let (transport, mut backoff) = (replica.peers().transport.as_ref(), Backoff::BACKGROUND);
+    let transport = replica.peers().transport.as_ref();
+    let mut backoff = Backoff::BACKGROUND;
     while replica.peers().node.voter_ids().len() <= 1 {
         backoff.wait().await;
         for (address, found) in survey(config, transport).await {
@@ -102,8 +105,10 @@ fn voters(cluster: &KnownCluster) -> impl Iterator<Item = u64> {
 async fn has_quorum(transport: &dyn PeerTransport, cluster: &KnownCluster) -> bool {
     let mut calls = Vec::new();
     for (id, at) in cluster.members.iter().filter(|(id, _)| !cluster.learners.contains(id)) {
-        let request =
-            encode(&Envelope { cluster: cluster.id, from: 0, to: *id }, &PeerRequest::Report(Bytes::new()));
+        let request = encode(
+            &Envelope { cluster: cluster.id, from: NO_MEMBER, to: *id },
+            &PeerRequest::Report(Bytes::new()),
+        );
         calls.push(transport.call(&at.peer, request, TIMEOUT));
     }
     let voters = calls.len();

@@ -64,7 +64,8 @@ impl Delays {
 
     /// Records the duration of a handshake, and the delays that the peer reported in it.
     pub fn record(&mut self, now: Time, member: u64, delay: Delay) {
-        let [round_trip, sync] = [delay.round_trip, delay.sync].map(|sample| sample.min(RESPONSE_WAIT_MAX));
+        let round_trip = delay.round_trip.min(RESPONSE_WAIT_MAX);
+        let sync = delay.sync.min(RESPONSE_WAIT_MAX);
         let [first, second, _] = self.peers.get(&member).map_or([round_trip; 3], |peer| peer.samples);
         let peer = Peer {
             samples: [round_trip, first, second],
@@ -114,6 +115,7 @@ impl Delays {
             Some(peer) if peer.is_recent(now) => {
                 Delay { round_trip: peer.round_trip(), sync: peer.sync, pause: peer.pause }
             }
+            // An outdated measurement may shorten the timeouts, but never lengthens them.
             old => {
                 let round_trip = old.map_or(Duration::MAX, Peer::round_trip).min(ROUND_TRIP_UNMEASURED);
                 Delay { round_trip, ..Delay::default() }
@@ -150,6 +152,7 @@ impl Delays {
             return None;
         }
         let latest = |peer: &Peer| {
+            // The next handshake has been in flight since the measuring interval ended.
             peer.samples[0].max(peer.pause).max(now.saturating_sub(peer.measured_at + MEASURING_INTERVAL))
         };
         Some(quorum.iter().filter_map(|voter| self.peers.get(voter)).map(latest).max().unwrap_or_default())

@@ -91,7 +91,8 @@ impl Driver {
     }
 
     async fn execute(&self, action: Action) -> RaftResult {
-        let (raft, timing) = (&self.node.raft, &self.peers.timing);
+        let raft = &self.node.raft;
+        let timing = &self.peers.timing;
         match action {
             Action::SendHeartbeats => raft.trigger().heartbeat().await?,
             Action::CheckLeader => _ = timeout(timing.of_quorum().request(), self.reads.index()).await,
@@ -102,6 +103,7 @@ impl Driver {
             Action::Elect(reason) => {
                 tracing::info!(%reason, "no leader responds; starting an election");
                 raft.trigger().elect(false).await?;
+                // The trigger only queues the election. This returns once Raft has handled it.
                 self.node.vote_and_log().await?;
                 self.elector.report(Event::VoteFinished);
             }
@@ -134,7 +136,7 @@ impl Driver {
 
     async fn test(&self, MemberId(voter): MemberId, test: Test) -> bool {
         let rate = match test {
-            Test::Reach => 0,
+            Test::Reach => probes::ANY_RATE,
             Test::Bandwidth(rate) => rate,
             Test::Preferred => {
                 let successor = Successor::query(&self.peers, voter).await;
@@ -156,7 +158,8 @@ impl Driver {
         let log_id = |LogPosition { term, leader, index }| {
             LogId::new(CommittedLeaderId { term, node_id: leader.0 }, index)
         };
-        let (vote, last_log_id) = (request.ballot.into(), request.last_log.map(log_id));
+        let vote = request.ballot.into();
+        let last_log_id = request.last_log.map(log_id);
         let request = PeerRequest::PreVote(VoteRequest { vote, last_log_id, leadership_transfer: false });
         match self.peers.call(voter, &request, RESPONSE_WAIT_MAX).await {
             Ok(PeerResponse::Vote(response)) => Some(PreVoteResponse {

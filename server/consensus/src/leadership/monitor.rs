@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::elector::Elector;
 use super::machine::{Event, FollowerSample, Reach, SAMPLE_INTERVAL, Sample};
-use super::probes::{LARGE, delivers, reaches_quorum};
+use super::probes::{LARGE, SMALL, delivers, reaches_quorum};
 use crate::peers::Peers;
 
 /// The number of intervals without progress after which a follower tests its path to the leader.
@@ -67,6 +67,7 @@ impl Monitor {
                 received_bytes: peers.bytes_acknowledged(id),
                 has_entries_in_flight: peers.stream_progress(id, StreamKind::Append).in_flight > 0,
             };
+            // The quorum may need any voter that responds, so a slow one gets its own time.
             if follower.responds && voters.contains(id) {
                 stall_timeout = stall_timeout.max(peers.timing.of_peer(id).stall());
             }
@@ -113,10 +114,10 @@ impl Monitor {
     /// ones, so that a link that has just failed or recovered is not misdiagnosed.
     async fn test_reach(&self, leader: MemberId) -> Option<Reach> {
         let peers = &*self.peers;
-        if !delivers(peers, leader, 0).await {
+        if !delivers(peers, leader, SMALL).await {
             return None;
         }
-        // This succeeds after a dropped connection, and under backpressure.
+        // The writes may have stalled only because of a dropped connection or backpressure. This test then succeeds.
         if delivers(peers, leader, LARGE).await {
             return Some(Reach::Leader);
         }
@@ -125,6 +126,6 @@ impl Monitor {
             Ok(true) => Reach::QuorumWithoutLeader,
             Ok(false) | Err(_) => Reach::NoQuorum,
         };
-        delivers(peers, leader, 0).await.then_some(reach)
+        delivers(peers, leader, SMALL).await.then_some(reach)
     }
 }

@@ -11,12 +11,16 @@ use quorate_transport::peer::PeerError;
 use crate::peers::Peers;
 use crate::peers::messages::PeerRequest;
 
+/// The size of a small message, which passes even a link that drops full-size packets.
+pub(super) const SMALL: usize = 0;
 /// The size of a large message. It exceeds a jumbo frame, so it needs at least one full-size packet.
 pub(super) const LARGE: usize = 12 << 10;
 /// The sizes of the messages that test the bandwidth. They grow, so that a slow link fails before it is flooded.
 const BANDWIDTH_TEST: [usize; 3] = [LARGE, 4 * LARGE, 16 * LARGE];
 /// The fewest bytes per second that pass a test of the bandwidth. A slower test would take too long.
 const BANDWIDTH_MIN: u64 = 128 << 10;
+/// The rate in a [`PeerRequest::Bandwidth`] that only asks whether large messages arrive.
+pub(crate) const ANY_RATE: u64 = 0;
 
 /// Returns whether a message of `bytes` reaches a peer. A rejection also counts as delivered, because older releases
 /// read the whole request before they reject it.

@@ -24,6 +24,8 @@ pub(super) const SYNC_SLOW: Duration = SECOND;
 pub const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(8);
 /// While a quorum responds, pauses raise the age at which a member is stale up to this ceiling.
 const STARVED_STALE_MAX: Duration = Duration::from_secs(12);
+/// The floor of the election timeout doubles with each failed election, but at most this often.
+const ELECTION_DOUBLINGS_MAX: u32 = 8;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The timeouts for one round trip and sync time.
@@ -93,7 +95,7 @@ impl Timeouts {
         self.stall() * 3
     }
 
-    /// Returns the age at which a member's data is stale. It covers a failover, which so disconnects no client.
+    /// Returns the age at which a member's data is stale. It covers a failover, so that one disconnects no client.
     pub fn stale(self) -> Duration {
         self.failover().min(STARVED_STALE_MAX).max(self.without_pauses().failover())
     }
@@ -147,7 +149,7 @@ impl Timeouts {
 
     /// Returns how long a candidate has to win and send a heartbeat, after `failures` elections without a result.
     pub(crate) fn election(self, failures: u32) -> Duration {
-        self.floors.election_min * (1 << failures.min(8)) + self.delay(6, 3)
+        self.floors.election_min * (1 << failures.min(ELECTION_DOUBLINGS_MAX)) + self.delay(6, 3)
     }
 
     /// Returns the time between two members' campaigns in which the second learns of the first.
@@ -166,6 +168,7 @@ impl Timeouts {
         self.delay(1, 1)
     }
 
+    /// Returns the time that this many round trips and syncs take.
     fn delay(self, round_trips: u32, syncs: u32) -> Duration {
         // A message finds its receiver halfway through a pause on average.
         (self.round_trip + self.pause / 2) * round_trips + self.sync * syncs

@@ -171,7 +171,7 @@ impl TimingModel {
         self.update(|measured| measured.delays.set_peers(is_peer, voters));
     }
 
-    /// Records who has this member's lease. `None` means that it has expired.
+    /// Records the holder of this member's leader lease. `None` means that it has expired.
     pub(super) fn set_leader(&self, leader: Option<u64>) {
         self.update(|measured| {
             if let (Some(previous), None) = (std::mem::replace(&mut measured.leader, leader), leader) {

@@ -10,7 +10,8 @@ use crate::peers::Peers;
 
 /// Stores the new address of each member that has moved, until shutdown.
 pub(crate) async fn run(peers: Arc<Peers>, steps: Steps, ticker: Ticker) {
-    let (mut leadership, mut handshakes) = (peers.node.leadership.clone(), peers.table.changes());
+    let mut leadership = peers.node.leadership.clone();
+    let mut handshakes = peers.table.changes();
     loop {
         tokio::select! {
             biased;
@@ -19,8 +20,13 @@ pub(crate) async fn run(peers: Arc<Peers>, steps: Steps, ticker: Ticker) {
             () = ticker.next(MEASURING_INTERVAL) => {}
         }
         let term = leadership.borrow().term;
-        let moved = peers.node.leads().then(|| peers.moved_members());
-        let Some(moved) = moved.filter(|moved| !moved.is_empty()) else { continue };
+        if !peers.node.leads() {
+            continue;
+        }
+        let moved = peers.moved_members();
+        if moved.is_empty() {
+            continue;
+        }
         for (member, address) in &moved {
             tracing::info!(member, %address, "a member's address has changed");
         }

@@ -36,8 +36,8 @@ use self::reconfiguration::{Change, Steps};
 use crate::Capacity;
 use crate::leadership::Reason;
 use crate::leadership::elector::Elector;
-use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::peers::{NO_MEMBER, Peers};
 use crate::raft::Node;
 use crate::reads::Reads;
 
@@ -229,6 +229,7 @@ impl Membership {
         change: MembershipChange,
         healthy: IfHealthy,
     ) -> Result<(), Error> {
+        // A change must be checked against a committed membership. A transfer leaves the membership as it is.
         if !matches!(change, MembershipChange::Transfer { .. }) {
             self.steps.settle().await?;
         }
@@ -329,7 +330,7 @@ impl Membership {
     }
 
     async fn check_new(&self, member: u64, known: &BTreeMap<u64, MemberAddress>) -> Result<(), Error> {
-        if member == 0 {
+        if member == NO_MEMBER {
             return Err(Error::bad_arguments("member id 0 is reserved"));
         }
         if known.contains_key(&member) {

@@ -93,7 +93,8 @@ async fn wait_replicated(
     check: impl Fn(&BTreeSet<u64>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut metrics = peers.node.raft.metrics();
-    let (mut progress, mut deadline) = (Vec::new(), Instant::now());
+    let mut progress = Vec::new();
+    let mut deadline = Instant::now();
     loop {
         peers.node.check_leader()?;
         let matched = peers.node.matched();
@@ -111,7 +112,8 @@ async fn wait_replicated(
             let stall = others
                 .map(|member| peers.timing.of_peer(*member).stall())
                 .fold(peers.timing.of_quorum().stall(), Ord::max);
-            (progress, deadline) = (positions, Instant::now() + stall);
+            progress = positions;
+            deadline = Instant::now() + stall;
         }
         // Bytes that a member receives do not wake this loop. So when the deadline expires, check for
         // progress once more before failing.

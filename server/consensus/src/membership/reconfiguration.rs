@@ -113,12 +113,16 @@ pub(crate) async fn run(peers: Arc<Peers>, mut steps: mpsc::Receiver<Step>) {
                 let _ = done.send(outcome);
             }
             changed = leadership.changed() => match changed {
-                Ok(()) => (is_settled, backoff) = (false, Backoff::BACKGROUND),
+                Ok(()) => {
+                    is_settled = false;
+                    backoff = Backoff::BACKGROUND;
+                }
                 Err(_) => return,
             },
             () = backoff.wait(), if !is_settled => {
-                let owes_nothing = !node.leads() || !node.is_joint() || is_injected(InjectedBug::InterruptedChangeNotResumed);
-                is_settled = owes_nothing || settle(node).await.is_ok();
+                let must_complete =
+                    node.leads() && node.is_joint() && !is_injected(InjectedBug::InterruptedChangeNotResumed);
+                is_settled = !must_complete || settle(node).await.is_ok();
             }
         }
     }

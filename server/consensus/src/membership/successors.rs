@@ -13,8 +13,8 @@ use super::voters::Voters;
 use super::{Membership, unavailable};
 use crate::Capacity;
 use crate::leadership::machine::Machine;
-use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::peers::{NO_MEMBER, Peers};
 use crate::raft::Node;
 
 /// The extension of a member's status: whether it could take over. Since release 0.6.0, a flag follows that says
@@ -101,7 +101,7 @@ impl Membership {
     /// Returns the followers that vote and respond, best first.
     pub(super) async fn successors(&self) -> Vec<Successor> {
         let voters = self.node.voters();
-        let followers = voters.except(self.node.leader().map_or(0, |leader| leader.0));
+        let followers = voters.except(self.node.leader().map_or(NO_MEMBER, |leader| leader.0));
         // A member that keeps up has every entry that was committed before it is asked.
         let [committed, purged] = {
             let metrics = self.node.raft.data_metrics();
@@ -111,11 +111,13 @@ impl Membership {
         let described = join_all(followers.iter().map(|voter| self.describe(*voter))).await;
         let mut successors: Vec<_> = described.into_iter().flatten().collect();
         // A follower with a stalled disk reports its status, but acknowledges no heartbeats.
-        let (responding, followers) = (self.peers.responding_followers(), Voters(vec![followers]));
+        let responding = self.peers.responding_followers();
+        let followers = Voters(vec![followers]);
         successors.sort_by_key(|successor| {
             let works = successor.can_lead(&voters, Some(self.node.member.0));
-            let (needs_snapshot, needs_leader) =
-                (successor.last_index < purged, !successor.can_lead(&followers, None));
+            let needs_snapshot = successor.last_index < purged;
+            let needs_leader = !successor.can_lead(&followers, None);
+            // The criteria in order of importance. For each, the lower value is better.
             (
                 !works,
                 !responding.contains(&successor.member),

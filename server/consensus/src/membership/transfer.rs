@@ -29,7 +29,8 @@ impl Membership {
     pub async fn hand_over(&self, reason: Reason) {
         let own = *self.capacity.borrow();
         if self.node.leads() {
-            let (mut successors, voters) = (self.successors().await, self.node.voters());
+            let mut successors = self.successors().await;
+            let voters = self.node.voters();
             // When the whole cluster stops, no member can lead. That is no failed transfer to warn of.
             successors.retain(|successor| successor.can_lead(&voters, Some(self.node.member.0)));
             if reason == Reason::Shortage {
@@ -43,10 +44,12 @@ impl Membership {
 
     /// Checks that the other voters can do without this leader, and hands over. Returns the successor.
     pub(super) async fn hand_over_for_removal(&self) -> Result<u64, Error> {
-        let (member, voters) = (self.node.member, self.node.voter_ids().into_iter().collect());
+        let member = self.node.member;
+        let voters = self.node.voter_ids().into_iter().collect();
         let remaining = self.node.voters().except(member.0);
         check_new_voters(&self.peers, &voters, &remaining).await?;
-        let (remaining, mut successors) = (Voters(vec![remaining]), self.successors().await);
+        let remaining = Voters(vec![remaining]);
+        let mut successors = self.successors().await;
         successors.retain(|successor| successor.can_lead(&remaining, None));
         if successors.is_empty() {
             let detail = format!(
@@ -90,7 +93,8 @@ impl Membership {
 
     /// Checks the successor and starts the hand-over. Returns the term that is to end.
     async fn begin_transfer(&self, successor: &Successor, reason: Reason) -> Result<u64, Error> {
-        let (to, member) = (successor.member, self.node.member.0);
+        let to = successor.member;
+        let member = self.node.member.0;
         if !successor.can_lead(&self.node.voters(), Some(member)) {
             return Err(self.unusable(to, "has a fault or reaches no quorum"));
         }

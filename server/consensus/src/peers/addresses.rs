@@ -71,6 +71,7 @@ impl Peers {
     pub(crate) fn moved_members(&self) -> BTreeMap<u64, MemberAddress> {
         let stored = self.node.membership();
         let others = self.table.others.lock().clone();
+        // This member's own address counts once a peer has reached it there, or if it has no peer.
         let own = self.advertised_address().filter(|own| {
             let is_alone = stored.nodes().count() == 1;
             is_alone || others.values().any(|other| other.reaches_us_at == own.peer)

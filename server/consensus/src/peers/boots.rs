@@ -38,6 +38,7 @@ impl LocalMember {
     /// no record of `known`, the latest start of this member that the cluster has recorded.
     fn is_rolled_back(&self, known: Boot) -> bool {
         let found = self.latest_boot();
+        // The cluster may know the boot of this process, the one on the disk, or an earlier one.
         known.mark != self.mark && known != found && known.number >= found.number
     }
 
@@ -128,7 +129,7 @@ pub(crate) async fn record_boot(
     loop {
         progress.mark_unchanged();
         let cluster = boots.local.cluster();
-        let keeps = cluster.cluster_version.has_cluster_record();
+        let is_supported = cluster.cluster_version.has_cluster_record();
         let known = cluster.boots.get(&own.member).copied();
         if let Some(known) = known
             && known.number >= number
@@ -138,10 +139,10 @@ pub(crate) async fn record_boot(
             // this member was started from an outdated copy of its data directory.
             return boots.check_rollback(known);
         }
-        if keeps && let Err(error) = queue.try_push(vec![encoded.clone().into()]) {
+        if is_supported && let Err(error) = queue.try_push(vec![encoded.clone().into()]) {
             tracing::debug!(%error, "failed to record this member's restart in the Raft log; will retry");
         }
-        if keeps {
+        if is_supported {
             backoff.wait().await;
         } else {
             // The cluster version does not support boot records yet. Any entry may raise it, for example

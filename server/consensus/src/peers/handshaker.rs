@@ -37,6 +37,8 @@ use crate::proposals::cluster_clock::ClusterClock;
 
 /// The delay between a change in the peer table and the handshake that it triggers.
 const CHANGE_DELAY: Duration = Duration::from_millis(10);
+/// The first delay after a failed handshake. It grows up to [`MEASURING_INTERVAL`].
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// Exchanges handshakes with the other members.
 pub(crate) struct Handshaker {
@@ -69,7 +71,8 @@ impl Handshaker {
     fn handshake_message(&self) -> Greeting {
         let own = &self.peers.table.own;
         let cluster = self.local.cluster();
-        let (cluster_version, ancestors) = (cluster.cluster_version.0, cluster.ancestors.clone());
+        let cluster_version = cluster.cluster_version.0;
+        let ancestors = cluster.ancestors.clone();
         Greeting {
             rules: cluster_version,
             cluster: handshake::id_bytes(self.peers.cluster),
@@ -276,7 +279,7 @@ pub(crate) async fn run(handshaker: Arc<Handshaker>, ticker: Ticker) -> Result<(
         schedules.retain(|member, _| others.contains_key(member));
         peers.timing.set_peers(|member| others.contains_key(&member), peers.node.voters());
         for (member, addresses) in others {
-            let backoff = Backoff::new(10 * CHANGE_DELAY, MEASURING_INTERVAL);
+            let backoff = Backoff::new(RETRY_DELAY_MIN, MEASURING_INTERVAL);
             let schedule = schedules.entry(member).or_insert(Schedule {
                 due: now,
                 backoff,
@@ -286,6 +289,7 @@ pub(crate) async fn run(handshaker: Arc<Handshaker>, ticker: Ticker) -> Result<(
             if schedule.overdue.unwrap_or(schedule.due) <= now {
                 let usual = peers.timing.of_peer(member).request();
                 let is_long = !std::mem::replace(&mut schedule.is_waiting_long, true);
+                // If the previous handshake is still in flight, it is overdue.
                 if schedule.overdue.replace(now + usual).is_some() {
                     peers.timing.suspect(member);
                 }

@@ -31,6 +31,9 @@ use self::table::PeerTable;
 use crate::leadership::timing::TimingModel;
 use crate::raft::Node;
 
+/// The id that no member may have. It stands for a server without an id, or a recipient that needs no naming.
+pub(crate) const NO_MEMBER: u64 = 0;
+
 /// The client for the other members of the current membership.
 pub struct Peers {
     pub(crate) cluster: u128,
@@ -99,8 +102,8 @@ impl Peers {
 
     /// Returns the handshake of the server at `address`, where `member` is expected.
     pub(crate) async fn identify(&self, member: u64, address: &str) -> Option<Greeting> {
-        let (own, timeout) =
-            (handshake::base_message(self.node.member.0), self.timing.of_peer(member).request());
+        let own = handshake::base_message(self.node.member.0);
+        let timeout = self.timing.of_peer(member).request();
         handshake::exchange(self.transport.as_ref(), address, &self.envelope(member), &own, timeout)
             .await
             .ok()
@@ -131,14 +134,15 @@ impl Peers {
     fn is_accepted_by_majority(&self) -> bool {
         let stored = self.node.membership();
         let mut voters: BTreeSet<u64> = stored.voter_ids().collect();
+        // A new member has no membership until the leader's first entries arrive.
         if voters.is_empty() {
             voters = self.table.own.initial_members.keys().copied().collect();
         }
-        let trusting = voters
+        let accepting = voters
             .iter()
             .filter(|voter| **voter == self.node.member.0 || self.table.has_accepted(**voter))
             .count();
-        trusting * 2 > voters.len() || voters.is_empty()
+        accepting * 2 > voters.len() || voters.is_empty()
     }
 
     /// Checks that this member may accept Raft messages from `member`, which normally requires a completed

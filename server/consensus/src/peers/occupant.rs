@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use crate::bootstrap::cluster_id;
 use crate::config::ReplicaConfig;
+use crate::peers::NO_MEMBER;
 
 /// A server's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +65,8 @@ pub(crate) async fn survey(
     addresses: Vec<String>,
     timeout: Duration,
 ) -> Survey {
-    let request = encode(&Envelope { cluster: name_id, from: 0, to: 0 }, &PeerRequest::Identify);
+    let request =
+        encode(&Envelope { cluster: name_id, from: NO_MEMBER, to: NO_MEMBER }, &PeerRequest::Identify);
     let calls: Vec<_> =
         addresses.iter().map(|address| transport.call(address, request.clone(), timeout)).collect();
     let responses = join_all(calls).await.into_iter().map(|response| match decode(&response?)?.1 {

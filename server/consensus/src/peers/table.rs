@@ -121,7 +121,8 @@ impl PeerTable {
 
     /// Returns whether this member may exchange Raft messages with `member`.
     pub(crate) fn has_accepted(&self, member: u64) -> bool {
-        self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
+        // The handshake serves to detect a rollback of this member's disk, which a verified disk cannot have had.
+        self.own.is_verified || (self.of(member).has_accepted && self.peers_missing() == 0)
     }
 
     /// Returns how many more peers must accept this member's handshake before it may exchange Raft messages.

@@ -30,6 +30,9 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
 /// How often the leader re-estimates the median of the voters' wall clocks, towards which it corrects cluster
 /// time.
 const BOUNDS_INTERVAL: Duration = Duration::from_secs(1);
+/// The time of a state to which no entry has been applied.
+const UNSET: Timestamp = Timestamp(0);
+const MICROS_PER_MILLI: i64 = 1000;
 
 /// Computes cluster time. Times are in microseconds. An *offset* is how far a clock is ahead of this
 /// process's monotonic clock.
@@ -123,7 +126,7 @@ impl ClusterClock {
     /// Records a peer's wall clock, which the peer read between `sent` and `received`.
     pub fn record_sample(&self, member: u64, wall_ms: i64, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
-        let offset = wall_ms.saturating_mul(1000).saturating_sub(at);
+        let offset = wall_ms.saturating_mul(MICROS_PER_MILLI).saturating_sub(at);
         self.known.lock().others.insert(member, ClockSample { offset, received });
         self.sample_added.notify_waiters();
     }
@@ -131,7 +134,7 @@ impl ClusterClock {
     /// Waits at most `limit` until the wall clocks of a majority of `voters` are known, so that a new cluster starts
     /// with the correct time. Returns at once if a log entry has already set the cluster time.
     pub async fn settle(&self, voters: &[u64], limit: Duration) {
-        if self.local.time().0 != Timestamp(0) {
+        if self.local.time().0 != UNSET {
             return;
         }
         let settled = async {
@@ -173,7 +176,7 @@ impl ClusterClock {
         let elapsed = i64::try_from((now - leading.since).as_micros()).unwrap_or(i64::MAX);
         leading.offset = leading.bounds.correct(leading.offset, elapsed);
         leading.since = now;
-        leading.last = leading.last.max(Timestamp((self.monotonic(now) + leading.offset) / 1000));
+        leading.last = leading.last.max(Timestamp((self.monotonic(now) + leading.offset) / MICROS_PER_MILLI));
         known.leading = Some(leading);
         leading.last
     }
@@ -181,18 +184,19 @@ impl ClusterClock {
     /// Returns this member's estimate of the current cluster time.
     pub fn time(&self, voters: &[u64]) -> Timestamp {
         let now = Instant::now();
-        Timestamp((self.monotonic(now) + self.offset(voters, now)) / 1000)
+        Timestamp((self.monotonic(now) + self.offset(voters, now)) / MICROS_PER_MILLI)
     }
 
     /// Returns the time of day by the voters' clocks, or by this member's if too few are known. Unlike cluster time, it
-    /// neither stands still while a member is down, nor stays ahead after the clocks were corrected.
+    /// neither stalls while a member is down, nor stays ahead after the clocks were corrected.
     pub fn time_of_day(&self, voters: &[u64]) -> Timestamp {
         let now = Instant::now();
         let bounds = self.bounds(&self.known.lock(), voters, now);
         if bounds == Bounds::NONE {
             return self.wall();
         }
-        Timestamp((self.monotonic(now) + self.applied_offset().0.clamp(bounds.low, bounds.high)) / 1000)
+        let (offset, _) = self.applied_offset();
+        Timestamp((self.monotonic(now) + offset.clamp(bounds.low, bounds.high)) / MICROS_PER_MILLI)
     }
 
     /// Estimates how far cluster time is ahead of the monotonic clock, in microseconds.
@@ -211,13 +215,13 @@ impl ClusterClock {
         let offset = self.offset(voters, now);
         let known = self.known.lock();
         if self.bounds(&known, voters, now) == Bounds::NONE {
-            // Without a majority's clocks, cluster time may have stood still since the last entry.
+            // Without a majority's clocks, cluster time may have been stalled since the last entry.
             return BTreeMap::new();
         }
         let fresh = known.others.iter().filter(|(_, other)| now - other.received < SAMPLE_AGE_MAX);
         let own = (member, self.own(now));
         let clocks = fresh.map(|(member, other)| (*member, other.offset)).chain([own]);
-        clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
+        clocks.map(|(member, clock)| (member, (clock - offset) / MICROS_PER_MILLI)).collect()
     }
 
     /// Returns how far cluster time was ahead of the monotonic clock when the last entry was applied, in
@@ -226,8 +230,8 @@ impl ClusterClock {
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {
-            Timestamp(0) => (self.own(Instant::now()), time),
-            Timestamp(ms) => (ms.saturating_mul(1000) - self.monotonic(applied), time),
+            UNSET => (self.own(Instant::now()), time),
+            Timestamp(ms) => (ms.saturating_mul(MICROS_PER_MILLI) - self.monotonic(applied), time),
         }
     }
 
@@ -238,7 +242,7 @@ impl ClusterClock {
     }
 
     fn own(&self, now: Instant) -> i64 {
-        self.wall().0.saturating_mul(1000).saturating_sub(self.monotonic(now))
+        self.wall().0.saturating_mul(MICROS_PER_MILLI).saturating_sub(self.monotonic(now))
     }
 
     fn monotonic(&self, at: Instant) -> i64 {

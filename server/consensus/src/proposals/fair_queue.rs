@@ -27,8 +27,8 @@ const LARGE_COMMAND_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
     queues: BTreeMap<QueueKey, Queue>,
-    /// For each session, the queue that holds its waiting commands, and how many are waiting.
-    session_queues: HashMap<SessionId, (QueueKey, usize)>,
+    /// The sessions that have waiting commands.
+    session_queues: HashMap<SessionId, SessionQueue>,
     /// The queue that was served last.
     last: Option<QueueKey>,
     count: usize,
@@ -38,6 +38,13 @@ pub(super) struct FairQueue {
 struct QueueKey {
     tenant: Arc<str>,
     is_large: bool,
+}
+
+/// The queue that holds a session's commands. Further ones join them there, so that they stay in order.
+#[derive(Debug)]
+struct SessionQueue {
+    key: QueueKey,
+    waiting: usize,
 }
 
 #[derive(Debug, Default)]
@@ -60,15 +67,15 @@ impl FairQueue {
     /// Appends a command to its queue.
     pub fn push(&mut self, tenants: &Tenants, proposal: Proposal) {
         let session = Command::decode_origin(&proposal.command).ok().and_then(|origin| origin.session());
-        let session_queue = session
-            .and_then(|session| self.session_queues.get(&session))
-            .map(|(session_queue, _)| session_queue.clone());
+        let session_queue =
+            session.and_then(|session| self.session_queues.get(&session)).map(|queue| queue.key.clone());
         let name = session_queue.unwrap_or_else(|| QueueKey {
             tenant: tenant_of(tenants, &proposal.command).unwrap_or_default().into(),
             is_large: is_large(&proposal),
         });
         if let Some(session) = session {
-            self.session_queues.entry(session).or_insert_with(|| (name.clone(), 0)).1 += 1;
+            let new = || SessionQueue { key: name.clone(), waiting: 0 };
+            self.session_queues.entry(session).or_insert_with(new).waiting += 1;
         }
         self.queues.entry(name).or_default().waiting.push_back((session, proposal));
         self.count += 1;
@@ -76,7 +83,8 @@ impl FairQueue {
 
     /// Dequeues commands in round-robin order until they total at least `bytes_max` bytes.
     pub fn take(&mut self, bytes_max: usize) -> Vec<Proposal> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max {
             let after = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let next = self.queues.range((after, Bound::Unbounded)).next();
@@ -114,9 +122,9 @@ fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
     deepest(tenants, operation.path()?, Some).map(|(tenant, _)| tenant)
 }
 
-fn leave(session_queues: &mut HashMap<SessionId, (QueueKey, usize)>, session: Option<SessionId>) {
+fn leave(session_queues: &mut HashMap<SessionId, SessionQueue>, session: Option<SessionId>) {
     let Some(session) = session else { return };
-    if let Some((_, waiting)) = session_queues.get_mut(&session) {
+    if let Some(SessionQueue { waiting, .. }) = session_queues.get_mut(&session) {
         *waiting -= 1;
         if *waiting == 0 {
             session_queues.remove(&session);

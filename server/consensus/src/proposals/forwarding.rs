@@ -19,9 +19,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Capacity, Group, Proposals, disk_full_rejection};
 use crate::leadership::elector::Elector;
-use crate::peers::Peers;
 use crate::peers::messages::{Envelope, decode, decode_extended, encode};
 use crate::peers::streams::{Responses, serve};
+use crate::peers::{NO_MEMBER, Peers};
 
 /// How often the leader sends a reading of its clock.
 const READING_INTERVAL: Duration = Duration::from_secs(10);
@@ -81,13 +81,16 @@ impl ForwardedStream {
         mut input: Inbound,
         responses: Responses,
     ) -> Result<(), PeerError> {
-        let (mut lost, mut capacity) = (self.proposals.lost.subscribe(), self.proposals.capacity.subscribe());
+        let mut lost = self.proposals.lost.subscribe();
+        let mut capacity = self.proposals.capacity.subscribe();
         let mut leadership = self.peers.node.leadership.clone();
-        let (member, opened) = (self.peers.node.member, *leadership.borrow());
+        let member = self.peers.node.member;
+        let opened = *leadership.borrow();
         // Commands are still in flight when a leader steps down. It forwards them to its successor.
         let is_handing_over =
             || opened.leader == Some(member) && self.elector.is_handing_over(opened.term, member);
-        let (mut readings, mut has_deadlines) = (interval(READING_INTERVAL), false);
+        let mut readings = interval(READING_INTERVAL);
+        let mut has_deadlines = false;
         readings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             if leadership.borrow_and_update().leader != Some(member) && !is_handing_over() {
@@ -103,7 +106,7 @@ impl ForwardedStream {
                 changed = leadership.changed() => if changed.is_err() { return Ok(()) },
                 _ = readings.tick(), if has_deadlines => {
                     let reading_ms = origin.elapsed().as_millis() as u64;
-                    let _ = responses.try_send(Ok(encode(&self.peers.envelope(0), &reading_ms)));
+                    let _ = responses.try_send(Ok(encode(&self.peers.envelope(NO_MEMBER), &reading_ms)));
                 }
                 message = input.next() => {
                     let Some(Ok(bytes)) = message else { return Ok(()) };

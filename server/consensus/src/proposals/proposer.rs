@@ -111,11 +111,14 @@ impl Proposer {
     }
 
     async fn lead(&mut self, term: u64) -> Option<()> {
-        let (member, mut capacities) = (self.node.member, self.proposals.capacity.subscribe());
+        let member = self.node.member;
+        let mut capacities = self.proposals.capacity.subscribe();
         let mut in_flight = InFlight::new(self.proposals.earliest_deadline.clone());
         self.clock.settle(&self.node.voter_ids(), self.peers.timing.of_quorum().quorum_round()).await;
-        let (mut window, mut backoff) = (Window::new(Instant::now()), Backoff::default());
-        let (mut taken, mut leader_only) = (Vec::<Group>::new(), Vec::<LeaderCommand>::new());
+        let mut window = Window::new(Instant::now());
+        let mut backoff = Backoff::default();
+        let mut taken = Vec::<Group>::new();
+        let mut leader_only = Vec::<LeaderCommand>::new();
         loop {
             let capacity = *capacities.borrow_and_update();
             let is_full = capacity == Capacity::DiskFull;
@@ -141,7 +144,9 @@ impl Proposer {
                     continue;
                 }
                 received = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY), if has_slot => {
-                    (received > 0).then_some(())?;
+                    if received == 0 {
+                        return None;
+                    }
                     // Include client commands, so that they are not starved when thousands of sessions expire
                     // at once.
                     self.queue.take_more(&mut taken);
@@ -150,7 +155,9 @@ impl Proposer {
                     admit(&mut self.throttle, &mut taken, Source::Leader, capacity).await;
                 }
                 is_open = self.queue.groups.next(&mut taken), if has_slot => {
-                    is_open.then_some(())?;
+                    if !is_open {
+                        return None;
+                    }
                     self.queue.take_more(&mut taken);
                     admit(&mut self.throttle, &mut taken, Source::Client, capacity).await;
                 }
@@ -204,8 +211,8 @@ impl Proposer {
     /// Forwards commands on one stream, until it ends.
     async fn forward(&mut self, term: u64, leader: MemberId, address: &str) -> Option<()> {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
-        let (outbound, timeout) =
-            (ReceiverStream::new(receiver), self.peers.timing.of_peer(leader.0).quorum_round());
+        let outbound = ReceiverStream::new(receiver);
+        let timeout = self.peers.timing.of_peer(leader.0).quorum_round();
         let opened =
             self.peers.transport.stream(address, StreamKind::Propose, Box::pin(outbound), timeout).await;
         let is_connected = matches!(opened, Ok(_) | Err(PeerError::Rejected(_)));
@@ -218,9 +225,11 @@ impl Proposer {
                 return Some(());
             }
         };
-        let (envelope, mut clock) = (self.peers.envelope(leader.0), LeaderClock::start());
+        let envelope = self.peers.envelope(leader.0);
+        let mut clock = LeaderClock::start();
         // The first, empty message asks the leader for readings of its clock.
-        let (mut taken, mut unsent) = (Vec::new(), VecDeque::from([Group::new()]));
+        let mut taken = Vec::new();
+        let mut unsent = VecDeque::from([Group::new()]);
         let accepted_at = Instant::now() + DISK_FULL_RETRY;
         let error = loop {
             let is_rejecting = self.proposals.write_rejection.borrow().is_some();
@@ -236,7 +245,9 @@ impl Proposer {
                     None => break None,
                 },
                 is_open = next_to_forward(&self.elector, term, leader, &mut self.queue, &mut taken), if unsent.is_empty() => {
-                    is_open.then_some(())?;
+                    if !is_open {
+                        return None;
+                    }
                     self.queue.take_more(&mut taken);
                     unsent = batches(&mut taken, Instant::now());
                 }
@@ -293,7 +304,8 @@ async fn handover_ended(elector: &Elector, term: u64, leader: MemberId) {
 
 /// Moves the commands that are still valid into batches of bounded size, in order.
 fn batches(groups: &mut Vec<Group>, now: Instant) -> VecDeque<Group> {
-    let (mut batches, mut bytes) = (VecDeque::<Group>::new(), 0);
+    let mut batches = VecDeque::<Group>::new();
+    let mut bytes = 0;
     for proposal in groups.drain(..).flatten().filter(|proposal| proposal.is_valid(now)) {
         bytes += proposal.command.len();
         match batches.back_mut().filter(|_| bytes <= ENTRY_BYTES) {

@@ -150,7 +150,8 @@ impl ProposalReceiver {
         if !tenants.is_empty() || self.queues.count() > 0 {
             return self.take_fairly(&tenants, taken);
         }
-        let (mut bytes, mut counted) = (0, 0);
+        let mut bytes = 0;
+        let mut counted = 0;
         loop {
             if taken[counted..].iter().flatten().any(is_large) {
                 return self.take_fairly(&tenants, taken);
@@ -177,12 +178,13 @@ impl ProposalReceiver {
             }
         }
         let batch = self.queues.take(TAKE_BYTES);
-        let back = match self.queues.count() {
+        // A group holds at most `QUEUE_BYTES` permits, so its commands may be larger than what it holds.
+        let released = match self.queues.count() {
             0 => self.held,
             _ => self.held.min(batch.iter().map(|proposal| proposal.command.len()).sum()),
         };
-        self.held -= back;
-        self.permits.add_permits(back);
+        self.held -= released;
+        self.permits.add_permits(released);
         self.groups.in_fair_queue.store(self.queues.count(), Ordering::Relaxed);
         taken.push(batch);
     }

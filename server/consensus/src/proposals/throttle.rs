@@ -30,6 +30,7 @@ use quorate_runtime::rate_limit::{Rate, RateLimiter};
 use quorate_state::local_state::LocalState;
 use tokio::sync::watch;
 
+/// How often an instance may change its status without using its quota.
 const STATUS_CHANGES_PER_SECOND: u64 = 2;
 
 /// Token buckets for the paths with a write quota. The burst size is one second's worth of writes.
@@ -110,13 +111,14 @@ impl Throttle {
         let exhausted = limited
             .iter()
             .filter(|(path, limit)| !self.buckets.allows(&key(path), Rate::per_second(**limit)));
-        // A team's budget comes before the equal quota of its subtree.
+        // If both are exhausted, report a team's budget rather than the quota of a path.
         let Some((path, limit)) = exhausted.min_by_key(|(path, _)| path.starts_with('/')) else {
             for (path, limit) in limited {
                 self.buckets.take(key(path), Rate::per_second(limit));
             }
             return Ok(());
         };
+        // A key that is no path is a team's name.
         if !path.starts_with('/') {
             authorized?;
             self.local.record_throttled(path);

@@ -65,15 +65,17 @@ impl Window {
     }
 
     pub fn proposed(&mut self, now: Instant) {
-        (self.slots, self.proposed_at) = (ENTRIES_IN_FLIGHT, now);
+        self.slots = ENTRIES_IN_FLIGHT;
+        self.proposed_at = now;
     }
 
     /// Records that an entry of `bytes` was applied after `took`, and that `load` remains.
     pub fn applied(&mut self, bytes: usize, took: Duration, round_trip: Duration, load: Load) {
         let limit = if load.entries == 0 {
             // The link may be slower by the time of the next burst.
-            0
+            BYTES_MIN
         } else if took < 2 * round_trip {
+            // No queue has built up. The limit grows, but only to twice what is in use.
             (self.bytes_max + bytes).min(2 * (load.bytes + bytes)).max(self.bytes_max)
         } else {
             self.bytes_max.saturating_sub(bytes)

@@ -56,6 +56,7 @@ pub(super) struct Expected(Mutex<Ends>);
 #[derive(Default)]
 struct Ends {
     pending: VecDeque<Option<LogId>>,
+    /// The last log id of the latest request, or `None` before the first request.
     newest: Option<Option<LogId>>,
 }
 

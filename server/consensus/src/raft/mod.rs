@@ -47,8 +47,11 @@ impl Node {
 
     /// Fails with `Unavailable` unless this member is the leader.
     pub fn check_leader(&self) -> Result<(), Error> {
-        let detail = || format!("member {} is no longer the leader; try again", self.member);
-        self.leads().then_some(()).ok_or_else(|| Error::new(ErrorKind::Unavailable, detail()))
+        if self.leads() {
+            return Ok(());
+        }
+        let detail = format!("member {} is no longer the leader; try again", self.member);
+        Err(Error::new(ErrorKind::Unavailable, detail))
     }
 
     /// Returns the effective membership, which may be uncommitted.
@@ -107,8 +110,9 @@ impl Node {
     /// Waits until Raft has stopped, and returns the cause.
     pub async fn stopped(&self) -> String {
         // openraft stores the error before it closes its channels (`RaftCore::main`).
-        let mut rare = self.raft.watch_vote_progress();
-        while rare.changed().await.is_ok() {}
+        // The channel of votes changes rarely, so waiting for it to close costs few wake-ups.
+        let mut votes = self.raft.watch_vote_progress();
+        while votes.changed().await.is_ok() {}
         let metrics = self.raft.metrics();
         let fatal = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
         fatal.unwrap_or_else(|| "raft has stopped".into())

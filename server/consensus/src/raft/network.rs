@@ -170,7 +170,9 @@ impl PeerNetwork {
     /// Builds a snapshot file and sends it. Returns the peer's vote once it has installed the snapshot.
     async fn transfer_snapshot(&self, vote: Vote) -> Result<Vote, SnapshotFailure> {
         let _running = self.report_snapshot(SnapshotPhase::Running);
-        let (snapshots, peer, began) = (&self.shared.snapshots, self.envelope.to, Instant::now());
+        let snapshots = &self.shared.snapshots;
+        let peer = self.envelope.to;
+        let began = Instant::now();
         let opened = snapshots.open_for_peer().await;
         let build_time = began.elapsed();
         let (meta, chunks) = opened.map_err(|error| {
@@ -186,7 +188,8 @@ impl PeerNetwork {
 
     /// Streams a snapshot to the peer, and returns the peer's vote once it has installed the snapshot.
     async fn send_snapshot(&self, offer: SnapshotOffer, chunks: Chunks) -> Result<Vote, PeerError> {
-        let (address, transport) = (self.address().await?, &self.shared.transport);
+        let address = self.address().await?;
+        let transport = &self.shared.transport;
         let offer = encode(&self.envelope, &offer);
         // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
         let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
@@ -226,7 +229,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let previous = rpc.prev_log_id;
+        let last = rpc.last_log_id();
         let status = self.shared.elector.read(|machine| machine.leader_status(MemberId(self.envelope.to)));
         let request = encode(&self.envelope, &(PeerRequest::Append(rpc), status));
         let (response, hint) = self.call(request, self.timeouts().stall()).await?;
@@ -263,8 +267,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let input = futures_util::stream::once(std::future::ready(first)).chain(input);
             // Raft purges no entries that a stream has yet to send. So a stream that is stuck at damaged entries
             // must fail, and the follower then gets a snapshot.
-            let (unreadable_from, is_stuck) =
-                (self.shared.unreadable_from.clone(), Arc::new(AtomicBool::new(false)));
+            let unreadable_from = self.shared.unreadable_from.clone();
+            let is_stuck = Arc::new(AtomicBool::new(false));
             let flag = is_stuck.clone();
             let input = input.take_while(move |request| {
                 let next = request.prev_log_id.map_or(0, |id| id.index + 1);
@@ -295,10 +299,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 .stream(&address, StreamKind::Append, Box::pin(outbound), self.timeouts().quorum_round())
                 .await
                 .map_err(unreachable)?;
-            let (PeerNetworkFactory { transport, timing, .. }, network, peer) =
-                (&self.shared, &*self, Arc::<str>::from(address));
+            let PeerNetworkFactory { transport, timing, .. } = &self.shared;
+            let network = &*self;
+            let peer = Arc::<str>::from(address);
             let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
-                let (sent, peer) = (sent.clone(), peer.clone());
+                let sent = sent.clone();
+                let peer = peer.clone();
                 async move {
                     let (mut inbound, received) = state?;
                     let position = || {

@@ -17,10 +17,10 @@ use super::append_backlog::{Backlog, Expected};
 use crate::leadership::Reason;
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::{Event, LeaderStatus, Machine, Transfer};
-use crate::peers::Peers;
 use crate::peers::messages::{PeerResponse, SnapshotOffer, decode, encode, encode_extended, rejected};
 use crate::peers::raft_messages::{AppendResponse, Hint, VoteRequest, split_hint};
 use crate::peers::streams::{Responses, serve};
+use crate::peers::{NO_MEMBER, Peers};
 use crate::reads::serving::StaleReason;
 use crate::repair::lost_writes::CommitGuard;
 use crate::snapshots::Snapshots;
@@ -51,7 +51,8 @@ impl RaftService {
         status: LeaderStatus,
     ) -> Result<(PeerResponse, Option<Hint>), PeerError> {
         self.check_committed(&request).await?;
-        let (leader, arrived) = (request.vote.into(), Instant::now());
+        let leader = request.vote.into();
+        let arrived = Instant::now();
         let _handling =
             self.elector.report_span(Event::Heartbeat(leader, status), Event::HeartbeatHandled(leader));
         let is_repairing = self.elector.read(Machine::is_repairing);
@@ -83,8 +84,8 @@ impl RaftService {
         }
         let _voting = self.elector.report_span(Event::VoteStarted, Event::VoteFinished);
         let (current, _) = self.node.vote_and_log().await.map_err(rejected)?;
-        // Naming the current leader only skips openraft's own lease, which is too long to expire. Term and log are
-        // still checked.
+        // Naming the current leader only skips openraft's own leader lease, which is too long to expire. Term and
+        // log are still checked.
         let VoteRequest { vote, last_log_id, .. } = request;
         let request =
             openraft::raft::VoteRequest { vote, last_log_id, leadership_transfer_from: Some(current) };
@@ -137,7 +138,8 @@ impl RaftService {
 
     pub fn append_stream(self: Arc<Self>, input: Inbound) -> Inbound {
         serve("append stream", APPEND_DEPTH, |responses| async move {
-            let ((requests, receiver), expected) = (mpsc::channel(1), Expected::default());
+            let (requests, receiver) = mpsc::channel(1);
+            let expected = Expected::default();
             let mut respond = std::pin::pin!(self.respond(receiver, &expected, responses));
             // If the leader closes its side of the stream, respond to the remaining requests. If the stream
             // ends in any other way, close both sides; the leader then opens a new stream.
@@ -179,7 +181,8 @@ impl RaftService {
         requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
     ) -> Result<(), PeerError> {
         let mut end = StreamEnd { elector: &self.elector, vote: None };
-        let (mut backlog, mut is_open) = (Backlog::default(), true);
+        let mut backlog = Backlog::default();
+        let mut is_open = true;
         loop {
             let bytes = tokio::select! {
                 biased;
@@ -221,7 +224,7 @@ impl RaftService {
         let mut results = std::pin::pin!(self.node.raft.stream_append(ReceiverStream::new(requests)));
         let is_repairing = self.elector.read(Machine::is_repairing);
         let send = async |result, hint| {
-            responses.send(Ok(encode_extended(&self.peers.envelope(0), &result, hint))).await.is_ok()
+            responses.send(Ok(encode_extended(&self.peers.envelope(NO_MEMBER), &result, hint))).await.is_ok()
         };
         while let Some(result) = results.next().await {
             let (result, hint) = split_hint(result.map_err(rejected)?, is_repairing);

@@ -65,7 +65,8 @@ impl StateMachine {
     /// at the first entry that cannot be applied within microseconds. If that entry has already been decoded,
     /// returns its contents so that the caller need not decode it again.
     fn apply_small(&self, batch: &mut Vec<EntryResponder<TypeConfig>>) -> Option<Decoded> {
-        let (mut applied, mut declined) = (0, None);
+        let mut applied = 0;
+        let mut declined = None;
         for (entry, _) in batch.iter() {
             let Some((header, commands)) = decode_if_small(entry) else { break };
             let timer = self.metrics.apply.start_timer();
@@ -126,7 +127,8 @@ impl StateMachine {
     /// Takes a point-in-time view of the state for a checkpoint. Returns the builder that writes the
     /// checkpoint, and whether there is anything to write.
     async fn freeze(&self) -> (CheckpointBuilder, bool) {
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta());
+        let snapshots = self.snapshots.clone();
+        let meta = self.meta();
         let frozen = self.local.on_state_thread(move |_| {
             let is_frozen = snapshots.freeze(&meta);
             (CheckpointBuilder { snapshots, meta }, is_frozen)
@@ -173,7 +175,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let entries: Vec<_> = entries.try_collect().await?;
         let end = entries.last().map_or(0, |(entry, _)| entry.index() + 1);
-        let (mut payloads, mut batch, mut bytes) = (self.snapshots.log.payloads(end), Vec::new(), 0);
+        let mut payloads = self.snapshots.log.payloads(end);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for (entry, responder) in entries {
             let entry = payloads.restore(entry).await?;
             if let EntryPayload::Normal(payload) = &entry.payload {

@@ -63,7 +63,8 @@ impl CatchUp {
         if self.wait.borrow().is_none() {
             return Ok(());
         }
-        let (mut leadership, mut backoff) = (self.peers.node.leadership.clone(), Backoff::default());
+        let mut leadership = self.peers.node.leadership.clone();
+        let mut backoff = Backoff::default();
         let index = loop {
             let leader = leadership.borrow_and_update().leader;
             tokio::select! {
@@ -134,7 +135,8 @@ impl CatchUp {
     }
 
     async fn confirmed_end(&self, leader: Option<MemberId>) -> Option<(MemberId, u64)> {
-        let (leader, timing) = (leader?, &self.peers.timing);
+        let leader = leader?;
+        let timing = &self.peers.timing;
         // Without a checkpoint, this member knows no membership until the leader's snapshot has arrived.
         let address =
             self.peers.table.address_of(leader.0, &self.peers.address(leader.0).unwrap_or_default());

@@ -10,6 +10,7 @@ use quorate_storage::files::{FileRange, Files};
 use quorate_storage::log_store::{Gap, GapContents, LogError, LogStore, vote_path};
 use quorate_storage::record_scan;
 
+use super::NO_GENERATION;
 use super::remains::{Impact, Remains};
 use crate::startup::{CHECKPOINT, LOG, SNAPSHOTS};
 
@@ -68,6 +69,7 @@ pub(super) fn of_log(directory: &Path, files: &Arc<dyn Files>, remains: &Remains
             LogError::Missing { .. } => "missing".into(),
             error => error.damage().unwrap_or_else(|| error.to_string()),
         };
+        // The vote file holds no writes.
         let impact = if error.path() == vote_path(&log) { Impact::None } else { remains.impact() };
         findings.push(Finding::whole(error.path(), what, impact));
     }
@@ -138,5 +140,5 @@ pub(super) fn of_unreadable(range: FileRange, damage: &[Finding]) -> Finding {
 }
 
 fn has_generation(remains: &Remains) -> bool {
-    remains.record.as_ref().is_some_and(|record| record.generation > 0)
+    remains.record.as_ref().is_some_and(|record| record.generation != NO_GENERATION)
 }

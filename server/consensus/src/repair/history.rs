@@ -80,7 +80,8 @@ impl RepairHistory {
 
     /// Durably records a repair, and fails if it was one too many.
     pub(super) fn record(&self, damage: &str) -> Result<(), RepairError> {
-        let (mut repairs, path) = (self.recent(), self.directory.join(NAME));
+        let mut repairs = self.recent();
+        let path = self.directory.join(NAME);
         repairs.push((self.environment.wall_clock().0, damage.replace(char::is_control, " ")));
         let lines: Vec<String> = repairs.iter().map(|(time, damage)| format!("{time} {damage}\n")).collect();
         files::replace_whole(self.files.as_ref(), &path, lines.concat().as_bytes())

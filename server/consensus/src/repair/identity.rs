@@ -8,7 +8,7 @@ use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord}
 use quorate_storage::files::Files;
 use quorate_storage::owner_file::{self, Owner, OwnerFileError};
 
-use super::RepairError;
+use super::{NO_GENERATION, RepairError};
 use crate::startup::{CHECKPOINT, LOG};
 
 /// The identity of an open data directory. The methods block on the disk.
@@ -29,13 +29,13 @@ impl Identity {
     /// Creates the owner files of a directory that need not have them yet.
     pub fn create_owner_files(&self) -> Result<(), RepairError> {
         let record = self.record.lock();
-        if record.generation == 0 { self.write_owner_files(&record) } else { Ok(()) }
+        if record.generation == NO_GENERATION { self.write_owner_files(&record) } else { Ok(()) }
     }
 
     /// Records that the owner files, the vote file and the boot counter exist, and must exist from now on.
     pub fn begin_first_generation(&self) -> Result<(), RepairError> {
         let mut record = self.record.lock();
-        if record.generation > 0 {
+        if record.generation != NO_GENERATION {
             return Ok(());
         }
         record.generation = 1;
@@ -64,7 +64,7 @@ impl Identity {
     /// Removes the marker of a repair.
     pub fn end_repair(&self) -> Result<(), RepairError> {
         // Release 0.5.0 began its repairs without raising the generation.
-        if self.record.lock().generation == 0 {
+        if self.record.lock().generation == NO_GENERATION {
             self.begin_repair(|_| Ok::<(), RepairError>(()))?;
         }
         let mut record = self.record.lock();
@@ -103,7 +103,7 @@ impl Identity {
     pub fn paths(&self) -> Vec<PathBuf> {
         let mut paths = vec![self.directory.join(bootstrap_file::NAME)];
         // The lock is held during writes, which this call must not wait for.
-        if self.record.try_lock().is_some_and(|record| record.generation > 0) {
+        if self.record.try_lock().is_some_and(|record| record.generation != NO_GENERATION) {
             paths.extend(self.owned_directories().map(|directory| directory.join(owner_file::NAME)));
         }
         paths

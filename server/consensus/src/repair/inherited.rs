@@ -16,7 +16,7 @@ use quorate_storage::damaged_files;
 use quorate_storage::log_store::{InspectedLog, LogError, LogStore};
 use quorate_storage::types::{LogId, Vote};
 
-use super::{DataDirectory, Inspection, RepairError};
+use super::{DataDirectory, Inspection, NO_GENERATION, RepairError};
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::raft_messages::VoteRequest;
@@ -39,10 +39,11 @@ pub(super) enum Inherited {
 /// Looks for the files from before an inherited repair.
 pub(super) fn examine(directory: &DataDirectory, inspection: &Inspection) -> Result<Inherited, StorageError> {
     // Repairs that this release begins have a generation.
-    if !inspection.record.is_repairing || inspection.record.generation > 0 {
+    if !inspection.record.is_repairing || inspection.record.generation != NO_GENERATION {
         return Ok(Inherited::Nothing);
     }
     let causes = directory.history.causes();
+    // Unless the history rules out a real loss, only a leader can end the repair.
     if causes.is_empty() || causes.iter().any(|cause| REAL_LOSSES.iter().any(|loss| cause.contains(loss))) {
         return Ok(Inherited::Nothing);
     }

@@ -12,7 +12,7 @@ use quorate_storage::log_store::{InspectedLog, LogError};
 use quorate_storage::owner_file::{Owner, OwnerFileError};
 use quorate_storage::snapshot_store::UsableCheckpoint;
 
-use super::{RepairError, identity, lost_writes};
+use super::{NO_GENERATION, RepairError, identity, lost_writes};
 use crate::bootstrap::BootstrapError;
 use crate::startup::{self, CHECKPOINT, Disk, LOG, Opened, StorageError};
 
@@ -70,8 +70,10 @@ impl Inspection {
         let log_directory = directory.join(LOG);
         let checkpoint_directory = directory.join(CHECKPOINT);
         check_links(files, directory)?;
-        let log =
-            InspectedLog::read(startup::log_options(&log_directory, disk, metrics), record.generation > 0);
+        let log = InspectedLog::read(
+            startup::log_options(&log_directory, disk, metrics),
+            record.generation != NO_GENERATION,
+        );
         let [log_generation, checkpoint_generation] =
             read_generations(files, directory, &record, log.as_ref().ok())?;
         check_generation(&log_directory, log_generation, &record)?;
@@ -85,7 +87,7 @@ impl Inspection {
         if checkpoint.stored_meta().is_some() {
             check_generation(&checkpoint_directory, checkpoint_generation, &record)?;
         }
-        let lacks_owner = record.generation > 0 && checkpoint_generation.is_none();
+        let lacks_owner = record.generation != NO_GENERATION && checkpoint_generation.is_none();
         Ok(Inspection { record, log, checkpoint, lacks_owner })
     }
 
@@ -160,7 +162,9 @@ fn check_links(files: &dyn Files, directory: &Path) -> Result<(), RepairError> {
 fn check_boot_counter(file: &BootCounterFile, record: &BootstrapRecord) -> Result<(), StorageError> {
     match file.read_if_exists().map_err(RepairError::from)? {
         // A missing file would count as no boot, and the peers would then reject the whole directory as an older copy.
-        None if record.generation > 0 => Err(RepairError::NoIdentity { path: file.path().into() }.into()),
+        None if record.generation != NO_GENERATION => {
+            Err(RepairError::NoIdentity { path: file.path().into() }.into())
+        }
         Some(BootCounter::RolledBack { known }) => {
             Err(BootstrapError::rolled_back(record.id, file.directory(), known).into())
         }
@@ -187,12 +191,12 @@ pub(super) fn read_generations(
     }
     // A repair by release 0.5.0, after a rollback, drops the generation from the bootstrap file and the log, but leaves
     // the owner files. The member writes those again.
-    if record.generation == 0 && log.is_some_and(|log| !log.has_generation()) {
+    if record.generation == NO_GENERATION && log.is_some_and(|log| !log.has_generation()) {
         return Ok([None, None]);
     }
     let [first, second] = owners.map(|owner| match owner {
         // The member does not depend on the file yet, and writes it again.
-        Err(OwnerFileError::Damaged { .. }) if record.generation == 0 => Ok(None),
+        Err(OwnerFileError::Damaged { .. }) if record.generation == NO_GENERATION => Ok(None),
         owner => owner.map(|owner| owner.map(|owner| owner.generation)),
     });
     Ok([first?, second?])
@@ -207,7 +211,7 @@ pub(super) fn check_generation(
     let expected = Owner::of(record).generation;
     match found {
         Some(found) if found == expected => Ok(()),
-        None if record.generation == 0 => Ok(()),
+        None if record.generation == NO_GENERATION => Ok(()),
         found => Err(RepairError::Generation { directory: directory.into(), found, expected }),
     }
 }

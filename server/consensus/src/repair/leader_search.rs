@@ -1,4 +1,4 @@
-//! What a member says to its peers while it cannot open its files: it reports its fault, and looks for a leader.
+//! While a member cannot open its files, it reports its fault to its peers, and searches for a leader.
 //!
 //! The membership may be in the files that are lost. The peers are therefore those in the configuration, and those
 //! that send a handshake, as every member does periodically.
@@ -64,9 +64,10 @@ impl LeaderSearch {
         let announced = self.announced.lock().clone();
         for peer in self.configured.iter().cloned().chain(announced) {
             if self.awaited.insert(peer.clone()) {
-                let envelope = Envelope { cluster: self.cluster, from: self.member.0, to: peer.0.0 };
+                let (id, address) = &peer;
+                let envelope = Envelope { cluster: self.cluster, from: self.member.0, to: id.0 };
                 let response = self.transport.call(
-                    &peer.1,
+                    address,
                     encode(&envelope, &PeerRequest::ReadIndex),
                     RESPONSE_WAIT_MAX,
                 );

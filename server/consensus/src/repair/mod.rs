@@ -52,6 +52,9 @@ pub use self::opening::DataDirectory;
 use self::verifier::Verifier;
 pub use self::waiting::{open, wait_for_identity};
 
+/// The generation of a member that need not have owner files, a vote file or a boot counter yet.
+pub(crate) const NO_GENERATION: u64 = 0;
+
 /// Alternates between repairing this member and verifying its files. Returns only if the member must stop.
 pub(crate) async fn run(
     catch_up: CatchUp,

@@ -34,7 +34,7 @@ pub struct DataDirectory {
 /// What earlier attempts have established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
-    /// No attempt has found a fault. A single failed read proves nothing.
+    /// No attempt has found a fault. A single failed read does not show damage.
     None,
     /// The previous attempt has found a fault.
     Fault,

@@ -17,9 +17,9 @@ use quorate_storage::log_store::{GapContents, InspectedLog, LogError, LogStore, 
 use quorate_storage::snapshot_store::SnapshotStore;
 use quorate_storage::types::LogId;
 
-use super::RepairError;
 use super::inspection::{check_generation, read_generations};
-use crate::startup::{self, CHECKPOINT, Disk, LOG, SNAPSHOTS, StorageError};
+use super::{NO_GENERATION, RepairError};
+use crate::startup::{self, CHECKPOINT, Disk, LOG, OFFLINE_INDEX_SEED, SNAPSHOTS, StorageError};
 
 /// Whether damage affects writes that a member has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ impl Remains {
         let lock = lock_shared(directory)?;
         let record = read_record(files, directory)?;
         let is_repairing = record.as_ref().is_some_and(|record| record.is_repairing);
-        let has_vote_file = record.as_ref().is_some_and(|record| record.generation > 0);
+        let has_vote_file = record.as_ref().is_some_and(|record| record.generation != NO_GENERATION);
         let log_directory = directory.join(LOG);
 
         let options = startup::log_options(&log_directory, disk, &Metrics::new());
@@ -153,7 +153,7 @@ fn read_base(
     is_repairing: bool,
 ) -> Result<(Base, Option<CheckpointError>), CheckpointError> {
     let current = directory.join(CHECKPOINT);
-    let (mut loaded, damage) = match disk.checkpoints.inspect(&current, 0) {
+    let (mut loaded, damage) = match disk.checkpoints.inspect(&current, OFFLINE_INDEX_SEED) {
         Ok(inspected) => {
             let meta = inspected.loaded.as_ref().map(|(_, meta)| meta);
             let damage = check_covers_purged(meta, purged, &current).err();
@@ -164,7 +164,7 @@ fn read_base(
     };
     if loaded.is_none() && is_repairing {
         let kept = damaged_files::newest_first(disk.files.as_ref(), &current);
-        loaded = kept.iter().find_map(|kept| disk.checkpoints.inspect(kept, 0).ok()?.loaded);
+        loaded = kept.iter().find_map(|kept| disk.checkpoints.inspect(kept, OFFLINE_INDEX_SEED).ok()?.loaded);
     }
     let snapshots = SnapshotStore::new(disk.files.clone(), directory.join(SNAPSHOTS));
     if (loaded.is_none() || damage.is_some())

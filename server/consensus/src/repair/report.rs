@@ -1,4 +1,4 @@
-//! Verifies a stopped member's data directory: what is damaged, what that costs, and what ends it.
+//! Verifies a stopped member's data directory: lists its damage, the effect on writes, and the remedy.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::opening::Remedy;
 pub use super::remains::Impact;
 use super::remains::{Remains, read_only_disk};
 use super::{DataDirectory, Fault, FaultKind, Inspection, RepairHistory, findings};
-use crate::startup::StorageError;
+use crate::startup::{OFFLINE_INDEX_SEED, StorageError};
 
 /// The result of [`verify`].
 #[derive(Debug)]
@@ -88,7 +88,7 @@ fn predict_start(path: &Path) -> (Outlook, Option<String>) {
         return (Outlook::Exits(error.to_string()), None);
     }
     let too_many = |damage: &str| Outlook::Exits(history.too_many(damage.into()).to_string());
-    let error = match Inspection::read(path, &disk, &metrics, 0) {
+    let error = match Inspection::read(path, &disk, &metrics, OFFLINE_INDEX_SEED) {
         Ok(inspection) if inspection.record.is_repairing => {
             return (Outlook::NeedsPeers, Some("a repair is unfinished".into()));
         }
@@ -104,7 +104,7 @@ fn predict_start(path: &Path) -> (Outlook, Option<String>) {
         Err(error) => error,
     };
     let Some(fault) = Fault::of(&error) else { return (Outlook::Exits(error.to_string()), None) };
-    let directory = DataDirectory { disk, history: history.clone(), metrics, index_seed: 0 };
+    let directory = DataDirectory { disk, history: history.clone(), metrics, index_seed: OFFLINE_INDEX_SEED };
     let outlook = match directory.remedy(&fault, directory.is_interrupted_repair(&error)) {
         Remedy::Local => Outlook::RepairsItself,
         Remedy::Peers(_) => Outlook::NeedsPeers,

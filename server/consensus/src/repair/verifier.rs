@@ -76,7 +76,8 @@ impl Verifier {
     }
 
     async fn run_passes(self: &Arc<Self>) -> Result<(), RepairError> {
-        let (mut verified_at, mut rewrites) = (Instant::now(), self.snapshots.rewritten());
+        let mut verified_at = Instant::now();
+        let mut rewrites = self.snapshots.rewritten();
         let mut unreadable_from = self.unreadable_from.clone();
         loop {
             let bytes = self.snapshots.live_bytes() + self.snapshots.log_bytes();
@@ -84,6 +85,7 @@ impl Verifier {
             let is_due = tokio::select! {
                 biased;
                 Ok(()) = rewrites.changed() => {
+                    // Leave the change unseen, so that it is recorded below.
                     rewrites.mark_changed();
                     true
                 }
@@ -109,6 +111,7 @@ impl Verifier {
                 tracing::warn!("repaired damage from memory: {damage}");
                 self.blocking(move |verifier| verifier.history.record(&damage)).await?;
             }
+            // Damaged files are kept for as long as their repair counts, unless the space is needed.
             if self.history.summary().is_none() || self.snapshots.is_short_of_space() {
                 self.blocking(|verifier| opening::remove_damaged_files(&verifier.history)).await;
             }
@@ -144,7 +147,8 @@ impl Verifier {
     /// Writes checkpoints and purges the log until `segment` is gone.
     async fn purge(&self, segment: &DamagedSegment) -> Result<(), RepairError> {
         self.log.rotate().await.map_err(RepairError::io(&segment.path))?;
-        let (trigger, mut backoff) = (self.node.raft.trigger(), Backoff::BACKGROUND);
+        let trigger = self.node.raft.trigger();
+        let mut backoff = Backoff::BACKGROUND;
         while self.snapshots.paths().contains(&segment.path) {
             // Both fail only while the member stops.
             if self.local.progress_now().index > self.snapshots.durable_index() {

@@ -323,13 +323,10 @@ impl Replica {
 
     /// Returns the purpose of starting the member again at once, if that resolves the failure.
     pub fn restart_purpose(&self) -> Option<&'static str> {
-        let unloaded = self.parts.snapshots.unloaded();
-        (unloaded.map(|_| "to load a snapshot, because its memory cannot hold two trees")).or(self
-            .parts
-            .raft
-            .log
-            .is_damaged()
-            .then_some("to repair its damaged log"))
+        if self.parts.snapshots.unloaded().is_some() {
+            return Some("to load a snapshot, because its memory cannot hold two trees");
+        }
+        self.parts.raft.log.is_damaged().then_some("to repair its damaged log")
     }
 
     /// Gives up the leadership and any further campaign, because this member is about to stop.
@@ -337,6 +334,7 @@ impl Replica {
         self.parts.elector.report(Event::Retire);
         let term = self.parts.node.leadership.borrow().term;
         self.membership().hand_over(Reason::Shutdown).await;
+        // Commands have waited in the queue during the hand-over, and must still reach the successor.
         if self.parts.node.leadership.borrow().term > term {
             let _ = timeout(self.timing().of_quorum().stall(), self.drain_proposals()).await;
         }

@@ -13,7 +13,7 @@ use super::Replica;
 use crate::Capacity;
 use crate::leadership::Reason;
 use crate::leadership::machine::{Event, Machine};
-use crate::leadership::probes::{reaches_quorum, reaches_quorum_at};
+use crate::leadership::probes::{ANY_RATE, reaches_quorum, reaches_quorum_at};
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::peers::messages::{
     Envelope, Extension, PeerRequest, PeerResponse, decode_extended, encode, encode_extended, rejected,
@@ -58,7 +58,8 @@ impl PeerHandler for PeerService {
             StreamKind::Append => parts.raft.clone().append_stream(input),
             StreamKind::Snapshot => parts.raft.clone().snapshot_stream(input),
             StreamKind::Propose => {
-                let (proposals, peers) = (parts.proposals.clone(), parts.peers.clone());
+                let proposals = parts.proposals.clone();
+                let peers = parts.peers.clone();
                 ForwardedStream { proposals, peers, elector: parts.elector.clone() }.serve(input)
             }
         }
@@ -78,7 +79,8 @@ impl PeerService {
         request: PeerRequest,
         extension: Extension,
     ) -> Result<Bytes, PeerError> {
-        let (parts, from) = (&*self.0.parts, envelope.from);
+        let parts = &*self.0.parts;
+        let from = envelope.from;
         let back = Envelope { to: from, from: parts.node.member.0, ..envelope };
         let status = || PeerResponse::Status(Box::new(self.0.own_status()));
         let response = match request {
@@ -181,7 +183,7 @@ impl PeerService {
             return false;
         }
         // A leader that commits nothing is worse than one that is short of resources.
-        if rate == 0 {
+        if rate == ANY_RATE {
             return reaches_quorum(&parts.peers, Some(leader)).await;
         }
         let has_capacity = *parts.proposals.capacity.borrow() == Capacity::Sufficient;

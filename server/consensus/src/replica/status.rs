@@ -73,8 +73,8 @@ impl Replica {
     pub fn problems(&self) -> Vec<String> {
         let low_disk = |limit: &str| {
             let budget = self.disk_budget();
-            let (free, reserve) =
-                (size(budget.free()), size(budget.reserve(self.parts.snapshots.live_bytes())));
+            let free = size(budget.free());
+            let reserve = size(budget.reserve(self.parts.snapshots.live_bytes()));
             format!(
                 "free disk space is below {limit} (disk_reserve_mb): {free} is free, and writes need {reserve}; \
                  free up disk space"

@@ -94,16 +94,16 @@ impl LogHolds {
         let mut holds = self.holds.lock();
         holds.by_peer.retain(|peer, hold| {
             let Some(matched) = log.matched.get(peer) else { return false };
-            let has = matched.unwrap_or(0);
-            if has > hold.index {
-                hold.index = has;
+            let matched = matched.unwrap_or(0);
+            if matched > hold.index {
+                hold.index = matched;
                 if let Phase::CatchingUp(at) = &mut hold.phase {
                     *at = now;
                 }
             }
             if hold.index >= log.purgeable {
                 // The hold costs nothing yet, and is needed until the peer is safe from the next purge too.
-                return !hold.has_arrived() || has < log.checkpoint;
+                return !hold.has_arrived() || matched < log.checkpoint;
             }
             let reason = if log.needs_space {
                 "this member is low on disk space; add space, speed up the link or reduce the writes"

@@ -61,6 +61,8 @@ const EXPORT_RESERVE_DIVISOR: u64 = 3;
 /// space free. This limit is looser than the one for backup exports, because the quorum may depend on that
 /// peer.
 const PEER_RESERVE_DIVISOR: u64 = 8;
+/// A log index that no snapshot file reaches, so that removing the files before it removes them all.
+const AFTER_ALL_FILES: u64 = u64::MAX;
 
 /// The snapshot data type that openraft passes around.
 pub enum SnapshotHandle {
@@ -151,7 +153,10 @@ impl Snapshots {
     /// Returns false if a checkpoint is already in progress or there is nothing to write. The caller must
     /// ensure that no log entry is applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
-        let Some(applied) = meta.last_log_id.filter(|_| self.frozen.lock().is_none()) else { return false };
+        let Some(applied) = meta.last_log_id else { return false };
+        if self.frozen.lock().is_some() {
+            return false;
+        }
         let is_rewrite = self.damage.begin_checkpoint();
         if is_rewrite && !self.budget.can_compact(self.live_bytes()) {
             return false;
@@ -309,14 +314,16 @@ impl Snapshots {
     }
 
     async fn build_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
-        let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
-        let (budget, live) = (self.budget.clone(), self.live_bytes());
+        let files = self.files.clone();
+        let reserve = self.disk_reserve_bytes;
+        let budget = self.budget.clone();
+        let live = self.live_bytes();
         let built = self.checkpointer.run(move |store| {
             let file = files.build(store, live.min(store.disk_bytes()), reserve / divisor)?;
             let reader = files.reader(&file.path)?;
             // The file must not keep the member below its reserve after the transfer.
             if budget.measure().is_err() || budget.pressure(live) > Pressure::None {
-                files.remove_before(u64::MAX)?;
+                files.remove_before(AFTER_ALL_FILES)?;
             }
             Ok::<_, CheckpointError>((file.meta, reader))
         });

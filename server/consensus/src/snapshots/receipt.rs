@@ -96,7 +96,8 @@ impl Receipts {
     }
 
     fn new_counter(&self) -> Arc<AtomicU64> {
-        let (counter, mut counters) = (Arc::default(), self.counters.lock());
+        let counter = Arc::default();
+        let mut counters = self.counters.lock();
         counters.retain(|earlier| earlier.strong_count() > 0);
         counters.push(Arc::downgrade(&counter));
         counter

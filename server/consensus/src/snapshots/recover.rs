@@ -50,7 +50,7 @@ pub struct LogEnd {
 }
 
 /// Loads the checkpoint in `directory`, and applies the log to it up to the first lost entry. Temporary files go to
-/// `spare_scratch` if the system's directory for them has no room.
+/// `spare_scratch` if the system's directory for them has no space.
 ///
 /// # Errors
 /// The directory is in use, has no usable data, or does not belong to one member.

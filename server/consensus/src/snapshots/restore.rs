@@ -30,7 +30,8 @@ use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembers
 use crate::bootstrap::cluster_id;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
-use crate::startup::{SNAPSHOTS, StorageError};
+use crate::repair::NO_GENERATION;
+use crate::startup::{CHECKPOINT, LOG, OFFLINE_INDEX_SEED, SNAPSHOTS, StorageError};
 
 /// The directory for a restore's temporary files. It also marks the other files as those of an unfinished restore.
 pub(crate) const UNFINISHED: &str = "unfinished-restore";
@@ -163,6 +164,7 @@ fn write(
     let nodes = BTreeMap::from([(member, config.advertise.clone().into())]);
     let membership = Membership::new(vec![[member].into()], nodes)
         .map_err(|error| StorageError::RaftConfig(error.to_string()))?;
+    // The checkpoint stands for the new cluster's first entry: index 1 of term 1.
     let leader: CommittedLeaderId = quorate_storage::types::LeaderId::new(1, member).to_committed();
     let applied = LogId { leader_id: leader, index: 1 };
     let meta = CheckpointMeta {
@@ -172,16 +174,16 @@ fn write(
         digest: state.digest(),
         cluster_version: state.cluster_version(),
     };
-    let directory = config.data_dir.join("checkpoint");
+    let directory = config.data_dir.join(CHECKPOINT);
     let store = SledCheckpoints::open(&directory)?;
     store_state(&store, &state, &meta)?;
     // Check that a member can load the checkpoint, without holding two trees in memory.
     drop(state);
-    load_state(&store, &directory, 0)?;
-    // Create all that a start would, which may yet be refused because the old cluster still runs.
+    load_state(&store, &directory, OFFLINE_INDEX_SEED)?;
+    // Create all the files that a start would, because the start may fail while the old cluster still runs.
     let snapshots = config.data_dir.join(SNAPSHOTS);
     std::fs::create_dir(&snapshots).map_err(CheckpointError::io("create", &snapshots))?;
-    begin_log(config.data_dir.join("log"), applied)?;
+    begin_log(config.data_dir.join(LOG), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord {
         cluster,
@@ -190,7 +192,7 @@ fn write(
         incarnation_ids,
         is_member: true,
         is_repairing: false,
-        generation: 0,
+        generation: NO_GENERATION,
     };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
@@ -198,14 +200,14 @@ fn write(
 
 /// Returns the files that a restore writes before the bootstrap file, with [`UNFINISHED`] last.
 fn partial_files(directory: &Path) -> [PathBuf; 7] {
-    let log = directory.join("log");
+    let log = directory.join(LOG);
     let synced_end = synced_end_path(&log);
     [
         temporary_name(&directory.join(bootstrap_file::NAME)),
         temporary_name(&synced_end),
         synced_end,
         log,
-        directory.join("checkpoint"),
+        directory.join(CHECKPOINT),
         directory.join(SNAPSHOTS),
         directory.join(UNFINISHED),
     ]
@@ -252,10 +254,10 @@ pub fn check_target(config: &ReplicaConfig, source: &Path) -> Result<(), Bootstr
     let is_partial = |name: &str| is_unfinished && partial_files(directory).contains(&directory.join(name));
     // A missing directory is created later, and any I/O error is reported then.
     let names = DiskFiles.list(directory).unwrap_or_default();
-    match names.iter().all(|name| bootstrap::is_ignorable(name) || is_partial(name)) {
-        true => Ok(()),
-        false => Err(BootstrapError::NotEmpty { directory: directory.display().to_string() }),
+    if names.iter().all(|name| bootstrap::is_ignorable(name) || is_partial(name)) {
+        return Ok(());
     }
+    Err(BootstrapError::NotEmpty { directory: directory.display().to_string() })
 }
 
 /// Creates an empty log that is durably marked as purged up to the checkpoint. Without that marker, the empty

@@ -8,7 +8,7 @@ use quorate_storage::checkpoint::Pressure;
 use tokio::time::{Duration, Instant};
 
 use super::log_retention::Log;
-use super::{Compaction, Snapshots};
+use super::{AFTER_ALL_FILES, Compaction, Snapshots};
 use crate::raft::Node;
 
 /// How often to check whether a checkpoint is due.
@@ -37,27 +37,36 @@ impl Snapshots {
 
 /// Triggers checkpoints when they are due and purges the log after them, until shutdown.
 pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
-    let mut written = (snapshots.log.stats().bytes_written, Instant::now());
+    // These two describe the moment at which the latest checkpoint began.
+    let mut appended_at_start = snapshots.log.stats().bytes_written;
+    let mut started_at = Instant::now();
     // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
     // it turns out to be corrupt. A nearly full disk or a long log overrides this.
-    let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
-    let (mut purged, mut appended_at_last) = (before, written.0);
+    let mut previous = snapshots.purged_index();
+    let mut last = snapshots.durable_index();
+    let mut purged = previous;
+    let mut appended_at_last = appended_at_start;
     let mut warned_at = Duration::ZERO;
-    let (mut files_removed_before, mut next_shortfall_warning) = (0, Instant::now());
+    let mut files_removed_before = 0;
+    let mut next_shortfall_warning = Instant::now();
     loop {
         ticker.next(POLL_INTERVAL).await;
         let durable = snapshots.durable_index();
         if durable > last {
-            (before, last, appended_at_last) = (last, durable, written.0);
+            previous = last;
+            last = durable;
+            appended_at_last = appended_at_start;
         }
-        let (log, pressure) = (snapshots.log.stats(), snapshots.budget.pressure(snapshots.live_bytes()));
-        let (appended, is_low_on_disk) = (log.bytes_written, pressure == Pressure::Severe);
+        let log = snapshots.log.stats();
+        let pressure = snapshots.budget.pressure(snapshots.live_bytes());
+        let appended = log.bytes_written;
+        let is_low_on_disk = pressure == Pressure::Severe;
         // A purge cannot free the active segment.
         let needs_space = is_low_on_disk && log.segments > 1;
         // Lagging peers get at least the usual amount of log between two checkpoints.
         let is_long = log.segments > LONG_LOG_SEGMENTS
             && appended.saturating_sub(appended_at_last) >= snapshots.policy.log_bytes;
-        let purgeable = if needs_space || is_long { last } else { before };
+        let purgeable = if needs_space || is_long { last } else { previous };
         let limit =
             snapshots.holds.limit(Log { purgeable, checkpoint: last, needs_space, matched: &node.matched() });
         // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
@@ -69,30 +78,36 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
             }
             purged = limit;
         }
+
         let applied = snapshots.local.progress_now().index;
+        // An import of the whole tree makes checkpoints less frequent, unless the disk cannot take the longer log.
         let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
         let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
         let is_in_flight = snapshots.frozen.lock().is_some();
-        let has_waited = written.1.elapsed() >= snapshots.policy.interval;
+        let has_waited = started_at.elapsed() >= snapshots.policy.interval;
         // An early checkpoint lets the rest of the log be purged, but must itself fit on the disk.
         let frees_log = needs_space
             && log.purged.map_or(0, |id| id.index) >= last
             && snapshots.budget.free() > log.disk_bytes;
         let compaction = snapshots.compaction();
         // An ordinary checkpoint takes the place of a failed compaction, before the next attempt is allowed.
-        let is_retry = snapshots.budget.has_failed_since(written.1);
-        let is_scheduled = appended.saturating_sub(written.0)
-            >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || (((has_waited && !snapshots.is_current()) || frees_log || is_retry) && applied > durable)
-            || ((has_waited || is_low_on_disk) && compaction == Compaction::Due);
+        let is_retry = snapshots.budget.has_failed_since(started_at);
+        let has_log_grown =
+            appended.saturating_sub(appended_at_start) >= snapshots.policy.log_bytes.saturating_mul(factor);
+        let is_outdated = || has_waited && !snapshots.is_current();
+        // A compaction frees space even if no entry was applied. Other checkpoints would have nothing to write.
+        let must_compact = (has_waited || is_low_on_disk) && compaction == Compaction::Due;
+        let is_scheduled =
+            has_log_grown || ((is_outdated() || frees_log || is_retry) && applied > durable) || must_compact;
         // An ordinary checkpoint in place of a deferred compaction would add garbage, and free no log, because
         // the snapshot's receiver needs that.
         let is_deferred = compaction == Compaction::Deferred || snapshots.awaits_snapshot();
         let is_due = (is_scheduled && !is_deferred) || snapshots.damage.is_found();
+
         if !is_in_flight {
             // A snapshot file is useless without the log that follows it, and gives way to a compaction.
             let keeps_files = pressure == Pressure::None && compaction != Compaction::Due;
-            let obsolete = if keeps_files { snapshots.purged_index() } else { u64::MAX };
+            let obsolete = if keeps_files { snapshots.purged_index() } else { AFTER_ALL_FILES };
             if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
                 snapshots.remove_files_before(obsolete).await;
             }
@@ -101,13 +116,14 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
             }
         }
         if is_due && !is_in_flight {
-            written = (appended, Instant::now());
+            appended_at_start = appended;
+            started_at = Instant::now();
             warned_at = Duration::ZERO;
             if node.raft.trigger().snapshot().await.is_err() {
                 return;
             }
         }
-        let took = written.1.elapsed();
+        let took = started_at.elapsed();
         if is_in_flight && took >= warned_at + SLOW_CHECKPOINT {
             warned_at = took;
             tracing::warn!(

@@ -24,7 +24,7 @@ pub(super) struct Campaign {
     has_yielded: bool,
     /// The first rival that got this member's pre-vote, and when.
     first_grant: Option<(MemberId, Time)>,
-    /// The highest term that a voter has reported. It is no reason to lose: Raft learns it from the real vote.
+    /// The highest term that a voter has reported. It does not end the campaign: Raft learns it in the real vote.
     term: u64,
     polls: BTreeMap<MemberId, Poll>,
     /// The end of the log when the lease expired.
@@ -62,10 +62,11 @@ impl Campaign {
         self.turn_at
     }
 
-    /// Returns when `suspect`, whose lease has expired, may have this member's pre-vote. The others come first: a
-    /// member that can win elections but cannot lead would otherwise win every one.
+    /// Returns when `suspect`, whose leader lease has expired, may have this member's pre-vote. The other members go
+    /// first, or one that can win elections but cannot lead would win every one.
     ///
-    /// A rival that has a pre-vote already may lose for its short log. This member's turn then follows that election.
+    /// A rival that already has this member's pre-vote may still lose the election because its log is short. The
+    /// other members' turn then begins only after that election.
     pub fn turn_of(&self, suspect: MemberId, timeouts: Timeouts, failures: u32) -> Time {
         let rival = self.first_grant.filter(|(rival, _)| *rival != suspect);
         let others_turn =
@@ -77,7 +78,8 @@ impl Campaign {
         self.first_grant.get_or_insert((rival, now));
     }
 
-    /// Lets a rival go first. Of two members that are both polling, only one is preferred by the other.
+    /// Lets a rival go first. A member that is already polling yields only to a preferred rival, so that two do not
+    /// both wait.
     pub fn yield_to_rival(&mut self, is_preferred: bool, until: Time) {
         if !self.has_yielded && (is_preferred || self.polls.is_empty()) {
             self.has_yielded = true;
@@ -88,6 +90,7 @@ impl Campaign {
     /// Records the result of a request. A response counts however late it is.
     pub fn record(&mut self, now: Time, voter: MemberId, sent_at: Time, response: Option<PreVoteResponse>) {
         let Some(poll) = self.polls.get_mut(&voter).filter(|_| sent_at >= self.turn_at) else { return };
+        // Only the latest request determines when the next one is due.
         if poll.sent_at == Some(sent_at) {
             poll.sent_at = None;
             poll.due = now + poll.backoff.next_delay();

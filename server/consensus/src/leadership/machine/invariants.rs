@@ -16,7 +16,7 @@ impl Machine {
         }
         debug_assert!(self.announced <= self.ballot, "only an observed ballot is announced");
         debug_assert!(
-            self.handover.is_none_or(|(transfer, _)| transfer.from == self.ballot),
+            self.handover.is_none_or(|handover| handover.transfer.from == self.ballot),
             "a hand-over ends with its ballot, or it would hold the next leader's writes"
         );
     }

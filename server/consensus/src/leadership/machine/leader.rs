@@ -127,7 +127,7 @@ impl Leader {
         let (reason, test) = match self.replication.obstacle {
             Some(Obstacle::LostEntries) => (StaleReason::CannotReplicate, Test::Reach),
             Some(Obstacle::Disk) => (StaleReason::DiskStalled, Test::Reach),
-            // All links may be as slow.
+            // All links may be this slow, so a voter must show that it has much more bandwidth.
             Some(Obstacle::Bandwidth(rate @ 1..=BANDWIDTH_MAX)) => {
                 (StaleReason::SlowNetwork, much_more_than(rate))
             }
@@ -183,7 +183,7 @@ fn much_more_than(bytes_per_second: u64) -> Test {
 fn test_interval(test: Test, attempt: usize, view: &View) -> Duration {
     match test {
         Test::Reach | Test::Preferred => view.without_leader.request(),
-        // This test loads links that may be full already.
+        // This test loads links that may be full already, so the interval doubles from 4 to 32 stall timeouts.
         Test::Bandwidth(_) => view.without_leader.stall() * (4 << attempt.min(3)),
     }
 }

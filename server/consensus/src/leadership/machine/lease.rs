@@ -1,4 +1,4 @@
-//! The lease: how long this member supports the current leader or candidate. Until it expires, the member
+//! The leader lease: how long this member supports the current leader or candidate. Until it expires, the member
 //! neither campaigns nor grants a pre-vote. It only prevents needless elections; no read depends on it.
 //!
 //! - A leader has the lease while its messages arrive, this member's read index rounds complete, and its commits
@@ -51,6 +51,7 @@ impl Lease {
 
     /// Returns the number of consecutive failed elections, should this lease expire.
     pub fn failures_at_expiry(&self) -> u32 {
+        // A leader that has completed a read index round has worked, so its election has not failed.
         if self.confirmed_at.is_some() { 0 } else { self.failures.saturating_add(1) }
     }
 
@@ -60,18 +61,23 @@ impl Lease {
         if !holder.is_won {
             return (self.granted_at + election, Reason::ElectionFailed);
         }
+        // The leader cannot send another heartbeat while it waits for this member's response.
         let heard_at = if self.heartbeats > 0 { now } else { self.heard_at };
         // A read index round replaces heartbeats until the leader must have reopened a stuck connection. It does
         // not after a disconnect: a suspended leader of release 0.3 closes its streams, but still serves reads.
         let round_at = self.confirmed_at.filter(|_| !self.is_disconnected).unwrap_or_default();
         let alive_at = round_at.clamp(heard_at, heard_at + 2 * timeouts.unconfirmed());
         let silent = alive_at + timeouts.lease(self.is_disconnected);
+
+        // Heartbeats alone do not show that the leader has a quorum, or accepts connections.
         let unconfirmed = match self.confirmed_at {
             // A quorum that needs this member could commit only after another leader had sent the snapshot again.
             _ if self.awaits_snapshot => Time::MAX,
             Some(at) => at + timeouts.unconfirmed(),
+            // A new leader gets time for its first round.
             None => self.granted_at + timeouts.stall().max(election),
         };
+        // The simulator can switch off a rule that is due, to measure what it gains.
         let applies = |expiry, action: AutomaticAction| now < expiry || action.attempt();
         let (expiry, reason) =
             if unconfirmed < silent && applies(unconfirmed, AutomaticAction::DeposeUnconfirmed) {
@@ -79,6 +85,8 @@ impl Lease {
             } else {
                 (silent, if self.is_disconnected { Reason::Disconnected } else { Reason::TimedOut })
             };
+
+        // An append in transit delays the heartbeats and the rounds. It does not excuse stalled commits.
         let expiry = self.receiving_at.map_or(expiry, |at| expiry.max(at + timeouts.unconfirmed()));
         match self.stalled_since.map(|since| since + timeouts.stall()) {
             Some(stalled) if stalled < expiry && applies(stalled, AutomaticAction::DeposeStalled) => {

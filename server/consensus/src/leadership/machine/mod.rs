@@ -59,7 +59,7 @@ pub(crate) struct Machine {
     /// Spreads the members' campaigns.
     seed: u64,
     role: Role,
-    /// The highest claim that this member has seen. Messages with a lower one come from a deposed leader.
+    /// The highest ballot that this member has seen. Messages with a lower one come from a deposed leader.
     ballot: Ballot,
     /// The lease of `ballot`. `None` until its member has contacted this process.
     lease: Option<Lease>,
@@ -67,10 +67,9 @@ pub(crate) struct Machine {
     failures: u32,
     /// The members whose lease has expired since then. The others get the first turn.
     suspects: BTreeSet<MemberId>,
-    /// The hand-over of `ballot`, and its deadline.
-    handover: Option<(Transfer, Time)>,
-    /// Why this member must not lead, and when to test that again.
-    suspension: Option<(StaleReason, Time)>,
+    handover: Option<Handover>,
+    suspension: Option<Suspension>,
+    /// The end of the [`COOLDOWN`].
     cooldown_until: Time,
     /// The snapshots that this member is sending. One of an earlier term may overlap with its replacement.
     snapshots: Vec<(MemberId, SnapshotPhase)>,
@@ -85,6 +84,7 @@ pub(crate) struct Machine {
     pending_votes: u32,
     /// The reason for this member's latest or next candidacy.
     reason: Reason,
+    /// The latest ballot whose election was logged.
     announced: Ballot,
     actions: Vec<Action>,
 }
@@ -95,6 +95,22 @@ enum Role {
     Following,
     Campaigning(Campaign),
     Leading(Leader),
+}
+
+/// A hand-over by the current leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Handover {
+    transfer: Transfer,
+    /// When the hand-over has failed, unless there is a new ballot by then.
+    deadline: Time,
+}
+
+/// A fault because of which this member must not lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Suspension {
+    reason: StaleReason,
+    /// When to test whether the fault has ended.
+    probe_at: Time,
 }
 
 /// Whether this member's writes reach the current leader.
@@ -115,7 +131,8 @@ impl Machine {
 
     /// Records an event. Returns whether [`Machine::poll`] must be called before its deadline.
     pub fn handle(&mut self, now: Time, event: Event) -> bool {
-        let before = (self.ballot, self.suspension());
+        let earlier_ballot = self.ballot;
+        let earlier_suspension = self.suspension();
         match event {
             Event::Observed(ballot) => _ = self.observe(now, ballot),
             Event::Heartbeat(ballot, status) => {
@@ -163,10 +180,9 @@ impl Machine {
             }
             Event::HandOver(transfer, timeout) => self.hand_over(now, transfer, timeout),
             Event::TransferFailed(failed) => {
-                if let Some((_, deadline)) =
-                    self.handover.as_mut().filter(|(transfer, _)| *transfer == failed)
+                if let Some(handover) = self.handover.as_mut().filter(|handover| handover.transfer == failed)
                 {
-                    *deadline = now;
+                    handover.deadline = now;
                 }
             }
             Event::TransferRequestEnded { leader } => {
@@ -216,9 +232,10 @@ impl Machine {
             Event::Resuming => self.is_resuming = true,
             Event::Retire => self.is_retired = true,
         }
-        debug_assert!(self.ballot >= before.0, "a ballot never falls");
+        debug_assert!(self.ballot >= earlier_ballot, "a ballot never falls");
         self.check_invariants();
-        (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
+        let has_changed = self.ballot != earlier_ballot || self.suspension() != earlier_suspension;
+        has_changed || !self.actions.is_empty() || self.is_campaigning()
     }
 
     /// Records a measurement of this leader's replication. The next poll acts on it.
@@ -234,7 +251,8 @@ impl Machine {
 
     /// Returns the actions that are due, and the time of the next call.
     pub fn poll(&mut self, now: Time, view: &View) -> (Vec<Action>, Time) {
-        if let Some((_, probe_at)) = &mut self.suspension
+        // A probe that arrives ends the suspension, so none is sent while the disk is stalled.
+        if let Some(Suspension { probe_at, .. }) = &mut self.suspension
             && now >= *probe_at
             && !view.is_disk_stalled
         {
@@ -252,7 +270,7 @@ impl Machine {
         let never_resumes = is_injected(InjectedBug::FailedTransferStalls) && self.leads();
         if self.pending_votes == 0 && !never_resumes {
             // After a failed hand-over, the leader takes writes again.
-            self.handover.take_if(|(_, deadline)| now >= *deadline);
+            self.handover.take_if(|handover| now >= handover.deadline);
         }
         let earlier_actions = self.actions.len();
         let deadline = if self.leads() { self.lead(now, view) } else { self.follow(now, view) };
@@ -298,6 +316,7 @@ impl Machine {
                     return false;
                 }
                 campaign.record_grant(now, rival);
+                // A rival with a more recent log or a lower id goes first.
                 let is_preferred = request.last_log > view.last_log || rival < self.member;
                 campaign.yield_to_rival(is_preferred, now + view.without_leader.election(0));
                 true
@@ -305,7 +324,7 @@ impl Machine {
         }
     }
 
-    /// Returns the claim of the current leader or candidate.
+    /// Returns the ballot of the current leader or candidate.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
@@ -332,7 +351,7 @@ impl Machine {
 
     /// Returns whether writes should wait for the successor of `leader`.
     pub fn is_handing_over(&self, leader: Ballot) -> bool {
-        !self.is_campaigning() && (self.ballot > leader || self.ballot == leader && self.handover.is_some())
+        !self.is_campaigning() && (self.ballot > leader || (self.ballot == leader && self.handover.is_some()))
     }
 
     /// Returns whether an append has arrived in part.
@@ -352,7 +371,7 @@ impl Machine {
 
     /// Returns why this member is suspended, if it is.
     pub fn suspension(&self) -> Option<StaleReason> {
-        self.suspension.map(|(reason, _)| reason)
+        self.suspension.map(|suspension| suspension.reason)
     }
 
     /// Returns why this member must not serve clients, if it must not.
@@ -368,12 +387,13 @@ impl Machine {
     /// Returns whether this member wants to be replaced as the leader. It then sends no heartbeats and confirms no
     /// reads, so that its leases expire.
     pub fn has_resigned(&self) -> bool {
-        self.suspension.is_some() || self.handover.is_some() && is_injected(InjectedBug::FailedTransferStalls)
+        self.suspension.is_some()
+            || (self.handover.is_some() && is_injected(InjectedBug::FailedTransferStalls))
     }
 
     /// Returns why this member must not become the leader, if it must not.
     pub fn unfitness(&self, is_disk_stalled: bool) -> Option<StaleReason> {
-        (self.suspension())
+        self.suspension()
             .or(self.is_repairing.then_some(StaleReason::Repairing))
             .or(self.is_retired.then_some(StaleReason::Stopping))
             .or(is_disk_stalled.then_some(StaleReason::DiskStalled))
@@ -383,12 +403,12 @@ impl Machine {
         matches!(self.role, Role::Leading(_))
     }
 
-    /// Returns the lease, unless it belongs to another claim than `ballot`.
+    /// Returns the leader lease, if `ballot` has it.
     fn lease_of(&mut self, ballot: Ballot) -> Option<&mut Lease> {
         self.lease.as_mut().filter(|_| ballot == self.ballot)
     }
 
-    /// Grants or renews the lease of `ballot`. Returns `None` if a higher claim is known.
+    /// Grants or renews the lease of `ballot`. Returns `None` if a higher ballot is known.
     fn observe(&mut self, now: Time, ballot: Ballot) -> Option<&mut Lease> {
         if ballot < self.ballot {
             return None;
@@ -405,7 +425,7 @@ impl Machine {
             self.forwarding = Forwarding::Works;
             if ballot.is_won && ballot.member == self.member {
                 self.role = Role::Leading(Leader::new(self.reason));
-                // If the previous leader has merely stopped, handing over to it was no mistake.
+                // The previous leader has merely stopped, so this one may hand over again without the cooldown.
                 if self.avoids_leadership && matches!(self.reason, Reason::Disconnected | Reason::Shutdown) {
                     self.cooldown_until = now;
                 }
@@ -419,7 +439,7 @@ impl Machine {
 
     /// Sends the clients of a leader that has handed over to other members, if its network was the reason.
     fn shed_clients(&mut self, now: Time) {
-        let reason = match self.handover.map(|(transfer, _)| transfer.reason) {
+        let reason = match self.handover.map(|handover| handover.transfer.reason) {
             // Reconnecting to the successor takes many slow round trips.
             Some(Reason::SlowNetwork) => StaleReason::SlowNetwork,
             // The successor's entries will be lost as its writes were.
@@ -427,7 +447,7 @@ impl Machine {
             _ => return,
         };
         if AutomaticAction::ShedClients.attempt() {
-            self.suspension.get_or_insert((reason, now + self.floors.election_max));
+            self.suspension.get_or_insert(Suspension { reason, probe_at: now + self.floors.election_max });
         }
     }
 
@@ -439,18 +459,19 @@ impl Machine {
 
     fn hand_over(&mut self, now: Time, transfer: Transfer, timeout: Duration) {
         let is_own = transfer.from.member == self.member;
-        let is_valid = match is_own {
-            true => self.leads() && transfer.from == self.ballot && self.handover.is_none(),
-            false => self.observe(now, transfer.from).is_some(),
+        let is_valid = if is_own {
+            self.leads() && transfer.from == self.ballot && self.handover.is_none()
+        } else {
+            self.observe(now, transfer.from).is_some()
         };
         if !is_valid {
             return;
         }
-        // This leader commits, and the clients of the follower that asks can move to another member.
+        // This leader may decline a follower's request: it commits, and that follower's clients can move elsewhere.
         if is_own && transfer.reason == Reason::LostWrites && !self.accepts_takeover(now) {
             return;
         }
-        self.handover = Some((transfer, now + timeout));
+        self.handover = Some(Handover { transfer, deadline: now + timeout });
         self.reason = transfer.reason;
         if matches!(transfer.reason, Reason::SlowNetwork | Reason::LostWrites) {
             self.cooldown_until = now + COOLDOWN;
@@ -465,14 +486,15 @@ impl Machine {
         self.leads() && now >= self.cooldown_until && !self.sends_snapshot()
     }
 
-    /// A successor would start each snapshot again, which only a leader that harms all clients is worth.
+    /// Returns whether a snapshot is in flight. A successor would start it again, so the leader then yields only for a
+    /// fault that harms all clients.
     fn sends_snapshot(&self) -> bool {
         self.snapshots.iter().any(|(_, phase)| *phase == SnapshotPhase::Running)
     }
 
     fn suspend(&mut self, now: Time, view: &View, reason: StaleReason) {
         // The others need time to elect a leader, even if the fault clears at once.
-        self.suspension.get_or_insert((reason, now + view.with_leader.stall()));
+        self.suspension.get_or_insert(Suspension { reason, probe_at: now + view.with_leader.stall() });
     }
 
     fn act_on_forwarding(&mut self, now: Time, view: &View, reach: Reach) {
@@ -482,7 +504,8 @@ impl Machine {
         }
         // If the others receive this member's large messages, the fault is on the leader's side.
         let would_do_better = reach == Reach::QuorumWithoutLeader && view.is_voter && !self.avoids_leadership;
-        // It asks only at first. Later its clients have moved to the leader, and a takeover would move them again.
+        // Ask to take over only when the fault begins. Later this member's clients have moved to the leader, and a
+        // takeover would move them again.
         if self.forwarding == Forwarding::Works {
             self.forwarding = Forwarding::FailsAt(now);
             if would_do_better && now >= self.cooldown_until && AutomaticAction::RequestTakeover.attempt() {
@@ -504,6 +527,7 @@ impl Machine {
     }
 
     fn lead(&mut self, now: Time, view: &View) -> Time {
+        // A leader supports itself, as if it had received its own heartbeat.
         self.observe(now, self.ballot);
         let has_resigned = self.has_resigned();
         let Role::Leading(leader) = &mut self.role else { return now };
@@ -512,7 +536,9 @@ impl Machine {
             let interval = self.floors.heartbeat.max(Duration::from_millis(1));
             leader.heartbeat_at =
                 now + interval - Duration::from_nanos_u128(now.as_nanos() % interval.as_nanos());
-            self.actions.extend((!has_resigned).then_some(Action::SendHeartbeats));
+            if !has_resigned {
+                self.actions.push(Action::SendHeartbeats);
+            }
         }
         if leader.replication.needs_probe && now >= leader.probe_at {
             leader.probe_at = now + 2 * view.with_leader.stall();
@@ -622,6 +648,7 @@ impl Machine {
             // All followers notice a crash at the same time, so they can take turns by id.
             stagger * view.voters.except(self.ballot.member).range(..self.member).count() as u32
         } else {
+            // A random delay within the spread makes a split vote unlikely.
             let spread = (self.floors.election_max - self.floors.election_min).max(stagger);
             self.floors.election_min
                 + spread * fastrand::Rng::with_seed(self.seed ^ self.ballot.term).u32(..1000) / 1000

@@ -106,6 +106,7 @@ impl Replication {
             let follower = self.followers.entry(id).or_insert(Follower { latest, ..Follower::default() });
             let received = latest.received_bytes.saturating_sub(follower.latest.received_bytes);
             sent_bytes += received;
+            // If the follower got a snapshot at either end of this interval, the bytes may belong to that.
             if !follower.gets_snapshot && !gets_snapshot(id) {
                 entry_bytes += received;
             }
@@ -115,6 +116,7 @@ impl Replication {
             follower.record(latest, last_index);
         }
         self.committed_index = sample.committed_index;
+        // A moving average, in which the latest sample counts for a quarter.
         self.load = (3 * self.load + per_second(entry_bytes, SAMPLE_INTERVAL)) / 4;
         self.follow_transit(leader, view, last_index, sent_bytes);
         self.diagnose(leader, view, sample);
@@ -141,6 +143,7 @@ impl Replication {
             },
             None => Transit { index: last_index, waited: Duration::ZERO, sent_bytes: 0 },
         };
+        // Only an entry that is being sent can show a lack of bandwidth.
         let has_arrived =
             self.has_quorum(view, Some(leader), |Follower { latest, gets_snapshot, .. }| {
                 *gets_snapshot
@@ -161,7 +164,8 @@ impl Replication {
 
         let loses_entries = !quorum_advances || self.is_probe_lost;
         let is_disk_stalled = sample.is_disk_stalled();
-        self.is_stalled = loses_entries || is_disk_stalled && !self.has_quorum(view, None, advances);
+        // The followers can commit without this leader's disk, if they form a quorum by themselves.
+        self.is_stalled = loses_entries || (is_disk_stalled && !self.has_quorum(view, None, advances));
         self.obstacle = if !self.others_respond(view) {
             // This leader cannot know whether the others would do better. They decide, from its report of a stall.
             None

@@ -25,7 +25,7 @@ pub(crate) struct LogPosition {
     pub index: u64,
 }
 
-/// A member's claim to the leadership of a term. It is ordered like the Raft vote that it represents.
+/// A member's candidacy or leadership in a term. It is ordered like the Raft vote that it represents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ballot {
     pub term: u64,

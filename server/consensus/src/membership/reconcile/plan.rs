@@ -11,10 +11,13 @@ use quorate_storage::types::MemberAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::membership::Member;
+use crate::peers::NO_MEMBER;
 use crate::peers::occupant::Survey;
 
 /// The maximum number of addresses in a request, each of which is contacted.
 const ADDRESSES_MAX: usize = 64;
+/// With fewer voters, any failure stops the cluster.
+const VOTERS_MIN: usize = 3;
 
 /// One change of the membership. `peer` is the member's peer address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +65,7 @@ pub(super) fn validate(desired: &ReconcileRequest, voters: usize) -> Result<(), 
     if let Some(peer) = desired.voters.iter().chain(&desired.observers).find(|peer| !seen.insert(*peer)) {
         return Err(Error::bad_arguments(format!("{peer} is listed twice")));
     }
-    if count < voters.min(3) && !desired.allow_fewer_than_three {
+    if count < voters.min(VOTERS_MIN) && !desired.allow_fewer_than_three {
         return Err(Error::bad_arguments(
             "with fewer than three voters, any failure stops the cluster; list all voters, or pass \
              --allow-fewer-than-three",
@@ -77,7 +80,7 @@ impl View {
         let mut used = self.used.clone();
         used.extend(self.members.iter().map(|member| member.id.0));
         let mut peers: Vec<&String> = desired.voters.iter().chain(&desired.observers).collect();
-        // Finish what has begun, then repair, then grow.
+        // Addresses with a learner come first, then those with a voter, and then the new ones.
         peers.sort_by_key(|peer| (self.at(peer).all(|member| member.is_voter), self.at(peer).count() == 0));
         for peer in &peers {
             if let Err(reason) = self.fill(peer, desired.voters.contains(peer), &mut used, &mut plan) {
@@ -96,7 +99,7 @@ impl View {
         plan
     }
 
-    /// Plans the steps that leave exactly one member at `peer`, or returns the obstacle.
+    /// Plans the steps that leave exactly one member at `peer`, or returns why that is not possible yet.
     fn fill(&self, peer: &str, votes: bool, used: &mut BTreeSet<u64>, plan: &mut Plan) -> Result<(), String> {
         let listed: Vec<&Member> = self.at(peer).collect();
         let voter = listed.iter().find(|member| member.is_voter).map(|member| member.id.0);
@@ -108,6 +111,7 @@ impl View {
         }
         let found = match (&self.survey[peer], listed.as_slice()) {
             (Ok(found), _) => found,
+            // An outage does not show that the disk is lost, so the member stays.
             (Err(_), [member]) if member.is_voter == votes => {
                 plan.unreachable.push(member.id.0);
                 return Ok(());
@@ -118,14 +122,16 @@ impl View {
             (Some(cluster), ..) if cluster.id != self.cluster => {
                 return Err("the server has the data of another cluster".into());
             }
+            // The server is a member already.
             (_, id, _) if listed.iter().any(|member| member.id.0 == id) => id,
             _ if found.address.peer != peer => {
                 return Err(format!("the server advertises {}; list that address", found.address.peer));
             }
-            (None, 0, Some(learner)) => learner,
+            // An empty server without an id will take that of the learner at its address.
+            (None, NO_MEMBER, Some(learner)) => learner,
             (None, id, _) if !used.contains(&id) => {
                 let id = match id {
-                    0 => used
+                    NO_MEMBER => used
                         .last()
                         .unwrap_or(&0)
                         .checked_add(1)
