@@ -1,7 +1,7 @@
-//! A lease's places in the queues of locks.
+//! A session's contenders in the queues of locks.
 //!
-//! A place is an ephemeral sequential child of the lock's node, and is called a contender. The one with the lowest number
-//! holds the lock. Its fencing token is the zxid that created it, so tokens rise even if the lock's node is deleted.
+//! A *contender* is an ephemeral sequential child of the lock's node. The one with the lowest number holds the lock.
+//! Its fencing token is the zxid that created it, so tokens rise even if the lock's node is deleted.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,10 @@ use quorate_core::tree::znode::CreateMode;
 use super::{Changes, Lease};
 use crate::writer::Written;
 
-/// A lease's node in the queue of a lock.
+/// The expected version that matches every version of a node.
+pub(super) const ANY_VERSION: i32 = -1;
+
+/// A session's node in the queue of a lock.
 pub(super) struct Contender {
     pub lock: String,
     pub path: String,
@@ -38,7 +41,7 @@ impl Contender {
 }
 
 impl Lease<'_> {
-    /// Joins the queue of the lock at `path`, unless the lease is in it. Returns the token of its place.
+    /// Joins the queue of the lock at `path`, unless the lease is in it. Returns its contender's token.
     pub async fn enqueue(self, path: &str, data: Option<Bytes>) -> Result<Zxid, Error> {
         self.check_lock_path(path)?;
         let (_permit, mut connection) = self.attach().await?;
@@ -88,8 +91,8 @@ impl Lease<'_> {
         writer.commit_with_result(self.identities, connection, None, || Ok(Some(plan(operation())))).await
     }
 
-    /// Releases the lock at `path`, or leaves its queue, if the lease's place has `token`. Returns the zxid, or 0 if
-    /// there is no such place.
+    /// Releases the lock at `path`, or leaves its queue, if the lease's contender has `token`. Returns the zxid, or 0
+    /// if there is no such contender.
     pub async fn dequeue(self, path: &str, token: Zxid) -> Result<Zxid, Error> {
         self.check_lock_path(path)?;
         if token == Zxid(0) {
@@ -109,7 +112,7 @@ impl Lease<'_> {
     /// Returns the tokens of the locks that the lease holds, and watches its predecessors in the other queues.
     pub(super) fn held_locks(&self, changes: &mut Changes) -> Result<BTreeMap<String, Zxid>, Error> {
         let mut held = BTreeMap::new();
-        // The contenders in the registry are claims on shards.
+        // The contenders in the registry are for shards, which are listed separately.
         for contender in self.contenders().filter(|contender| !contender.path.starts_with(ROOT)) {
             if self.is_holder(&contender, changes)? {
                 held.insert(contender.lock, contender.token);
@@ -154,7 +157,7 @@ impl Lease<'_> {
         self.coordinator().view().with_state(|state| queue.predecessor(state, contender))
     }
 
-    /// Fails with `NoAuth` unless the caller could still join the queue at `path`, as it must for its turn there.
+    /// Fails with `NoAuth` unless the caller could still join the queue at `path`. A grant needs that right too.
     pub(super) fn check_may_take(&self, path: &str) -> Result<(), Error> {
         self.check_readable(path)?;
         let new_contender = join(path, CONTENDER);
@@ -163,7 +166,7 @@ impl Lease<'_> {
             .with_state(|state| state.authorize_path(&new_contender, Permissions::CREATE, self.identities))
         {
             Err(error) if error.kind == ErrorKind::NoAuth => Err(Error::new(ErrorKind::NoAuth, path)),
-            // A queue that is gone has taken the caller's node with it.
+            // If the queue is gone, so is the caller's contender, which the caller notices by itself.
             _ => Ok(()),
         }
     }
@@ -184,7 +187,7 @@ pub(super) fn lost() -> Error {
 
 /// Returns the operations that delete a contender, but not a later one with the same name.
 pub(super) fn deletion(path: String, token: Zxid) -> [MultiOperation; 2] {
-    [exists(path.clone(), token), MultiOperation::Delete { path, version: -1 }]
+    [exists(path.clone(), token), MultiOperation::Delete { path, version: ANY_VERSION }]
 }
 
 pub(super) fn exists(path: String, token: Zxid) -> MultiOperation {

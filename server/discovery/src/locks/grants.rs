@@ -17,7 +17,7 @@ use quorate_core::tree::znode::Stat;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::contenders::{Contender, lost};
-use super::{Changes, EVENTS_MAX, Lease, LeaseKey};
+use super::{Changes, EVENTS_MAX, Lease, LeaseKey, RENEWALS_PER_TTL};
 use crate::Discovery;
 
 /// How long a caller that has given up waits for its session to close. Afterwards the session is left to expire.
@@ -125,13 +125,13 @@ impl NewLease<'_> {
                 lease.extend(&contender.path).await?;
                 break contender;
             }
+            // The contender still exists, so the wait has reached its limit.
             if lease.owns(&contender.path) {
                 if lease.close(&mut connection).await {
                     guard.disarm();
                 }
-                let detail = match lease
-                    .restore_delay(Duration::from_millis(connection.attachment.timeout_ms.into()))
-                {
+                let ttl = Duration::from_millis(connection.attachment.timeout_ms.into());
+                let detail = match lease.restore_delay(ttl) {
                     Some(_) => {
                         format!("the cluster was restored, and an earlier lease may still hold {path}")
                     }
@@ -139,6 +139,7 @@ impl NewLease<'_> {
                 };
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
+            // The contender was deleted, alone or with its queue.
             if !lease.may_rejoin(path, contender.token, wait) {
                 let queue = self.discovery.directory().stat(path);
                 let error = if queue.is_none() { Error::new(ErrorKind::NoNode, path) } else { lost() };
@@ -172,20 +173,20 @@ impl Lease<'_> {
         deadline: Option<Instant>,
     ) -> Result<bool, Error> {
         let ttl = Duration::from_millis(connection.attachment.timeout_ms.into());
-        let mut heartbeat_at = Instant::now() + ttl / 3;
+        let mut heartbeat_at = Instant::now() + ttl / RENEWALS_PER_TTL;
         let own_changes = self.coordinator().local().own_changes(self.session);
         loop {
             let mut own_change = pin!(own_changes.notified());
             let mut changes = Changes::new(self.coordinator(), self.identities);
-            let restored_at = self.restore_delay(ttl).map(|delay| Instant::now() + delay);
-            if restored_at.is_none() && self.is_holder(contender, &mut changes)? {
+            let grace_ends_at = self.restore_delay(ttl).map(|delay| Instant::now() + delay);
+            if grace_ends_at.is_none() && self.is_holder(contender, &mut changes)? {
                 return Ok(true);
             }
             if !self.owns(&contender.path) || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(false);
             }
             changes.check_complete()?;
-            let wake_at = restored_at.into_iter().chain(deadline).min();
+            let wake_at = grace_ends_at.into_iter().chain(deadline).min();
             // A heartbeat is no reason to read the queue again.
             loop {
                 tokio::select! {
@@ -196,7 +197,7 @@ impl Lease<'_> {
                     () = &mut own_change => break,
                     () = sleep_until(wake_at.unwrap_or(heartbeat_at)), if wake_at.is_some() => break,
                     () = sleep_until(heartbeat_at) => {
-                        heartbeat_at = Instant::now() + ttl / 3;
+                        heartbeat_at = Instant::now() + ttl / RENEWALS_PER_TTL;
                         // The outbox reports why a connection has ended.
                         let _ = connection.inbox.send(Incoming::Heartbeat { sequence: 0 }).await;
                     }
@@ -217,7 +218,7 @@ impl Lease<'_> {
         outcome
     }
 
-    /// Closes the session, unless a retry has taken it over. Returns whether that is settled.
+    /// Closes the session, unless a retry has taken it over. Returns whether the close has succeeded in time.
     async fn close(&self, connection: &mut Connection) -> bool {
         let close = Operation::CloseSession { session: self.session, reason: CloseReason::ByOwner };
         let write = self.discovery.writer().write(self.identities, Some(connection), &close, None);

@@ -1,4 +1,4 @@
-//! One copy of each sharded service's claims for all calls on this member, so that a call costs only the changes.
+//! One copy of each sharded service's queues for all calls on this member, so that a call reads only the changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::Directory;
 
 /// A copy that no call has used for this long is dropped when another one is loaded.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// After more changes to the tree than this, a copy is loaded again, which locks the state for less long at a time.
+/// After more changes than this, a copy is loaded again, which holds the state's lock for less time at once.
 const CHANGES_MAX: usize = 8192;
 
 #[derive(Debug, Default)]

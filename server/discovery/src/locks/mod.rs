@@ -54,16 +54,20 @@ use crate::resumption::Adjustments;
 use crate::writer::Writer;
 use crate::{Discovery, resumption};
 
-/// The steps that a call takes even without time to wait: enough to declare the shards, join and claim.
+/// The steps that a call takes even without time to wait: to declare the shards, join and queue for some.
 const STEPS_MIN: usize = 3;
 /// The maximum number of watch events that one wake-up consumes.
 const EVENTS_MAX: usize = 4096;
 /// The warning during a [`Lease::restore_delay`].
 const RESTORED: &str = "the cluster was restored; waiting until earlier leases have ended";
+/// A lease whose caller waits is renewed at least this many times in a TTL.
+const RENEWALS_PER_TTL: u32 = 3;
 /// Idle leases are renewed at multiples of this interval.
 const RENEWAL_TICK: Duration = Duration::from_millis(100);
+/// A shorter wait is not rounded to [`RENEWAL_TICK`].
+const ROUNDED_WAIT_MIN: Duration = Duration::from_millis(500);
 
-/// A caller's lease, for the duration of one call.
+/// A session with its caller's identities: a lease during one call, or a stream's session during a keeper's step.
 #[derive(Clone, Copy)]
 pub struct Lease<'a> {
     discovery: &'a Discovery,
@@ -123,7 +127,7 @@ impl Discovery {
     /// leases, so that their next renewals share one quorum round.
     pub fn renewal_time(&self, wait: Duration) -> Instant {
         let end = Instant::now() + wait;
-        if wait < 5 * RENEWAL_TICK {
+        if wait < ROUNDED_WAIT_MIN {
             end
         } else {
             self.coordinator().replica().ticker().round_down(end, RENEWAL_TICK)
@@ -152,11 +156,13 @@ impl<'a> Lease<'a> {
     pub async fn renew(self, renewal: &Renewal) -> Result<Holdings, Error> {
         let began = Instant::now();
         let ttl = self.authenticate().await?;
-        let deadline = self.discovery.renewal_time(renewal.wait.min(ttl / 3).saturating_sub(began.elapsed()));
+        let wait = renewal.wait.min(ttl / RENEWALS_PER_TTL);
+        let deadline = self.discovery.renewal_time(wait.saturating_sub(began.elapsed()));
         let mut taker =
             renewal.shards.as_ref().map(|report| ShardTaker::new(self, &renewal.path, report)).transpose()?;
         let mut holdings = Holdings::default();
         match self.sessions().renew(self.key(), renewal.shards.as_ref()).await {
+            // A tenth of the TTL is left for the caller to stop. A restored cluster waits for at most `GRACE`.
             Ok(ttl_ms) => holdings.validity = (Duration::from_millis(ttl_ms.into()) * 9 / 10).min(GRACE),
             // The caller needs the response to learn what it must release.
             Err(error) if error.kind == ErrorKind::GuardFailed => holdings.warning = Some(error.detail),
@@ -175,7 +181,8 @@ impl<'a> Lease<'a> {
             let mut is_busy = false;
             if grace.is_none() {
                 if let Some(taker) = &mut taker {
-                    match taker.advance(!holdings.validity.is_zero()).await {
+                    let is_renewed = !holdings.validity.is_zero();
+                    match taker.advance(is_renewed).await {
                         Ok(has_written) => is_busy = has_written,
                         // The caller must not lose what it holds because it cannot get more.
                         Err(error) if is_limit(&error) => {
@@ -188,6 +195,7 @@ impl<'a> Lease<'a> {
                 holdings.locks = self.held_locks(&mut changes)?;
             }
             holdings.is_registered = self.owns(&renewal.path);
+            // A new instance should get its first shards in this call, even if it may not wait.
             if is_busy && holdings.shards.is_empty() && steps < STEPS_MIN {
                 continue;
             }
@@ -226,6 +234,7 @@ impl<'a> Lease<'a> {
         if self.owns(path) {
             return Ok(ttl_ms);
         }
+        // The path is that of a lock's contender, so the caller has lost the lock, whatever else it holds.
         if !path.starts_with(ROOT) && queue_number(last_name(path)).is_some() {
             return Err(contenders::lost());
         }
@@ -251,11 +260,12 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Returns for how long a lease with this `ttl` gets no lock or shard. A restore drops all locks, while their holders
-    /// may still trust their last renewals.
+    /// Returns for how long a session with this `ttl` gets no lock or shard. A restore drops all locks, while their
+    /// holders may still trust their last renewals.
     fn restore_delay(&self, ttl: Duration) -> Option<Duration> {
         let left = self.discovery.directory().restore_grace()?.left;
-        ttl.min(GRACE).checked_sub(GRACE - left)
+        let since_restore = GRACE - left;
+        ttl.min(GRACE).checked_sub(since_restore)
     }
 
     fn owns(&self, path: &str) -> bool {
@@ -322,7 +332,7 @@ impl Changes {
         }
     }
 
-    /// Adds a subtree, if the caller has room for a watch. A renewal must work without one.
+    /// Adds a subtree, unless the caller has reached a limit on watches. A renewal must work without one.
     fn watch(&mut self, path: &str) -> Result<(), Error> {
         if !self.paths.insert(path.into()) {
             return Ok(());

@@ -19,7 +19,7 @@ use quorate_runtime::weak_table::WeakTable;
 
 use super::contenders::Contender;
 
-/// How many places before its own a new waiter searches before it lists the whole queue.
+/// How many numbers below its own a new waiter tries before it lists the whole queue.
 const NEIGHBOURS: u32 = 16;
 
 /// The queues of the locks that have a waiter on this member.
@@ -50,6 +50,7 @@ impl LockQueue {
             return Ok(None);
         }
         let mut listing = self.0.lock();
+        // A listing from before `own` joined may lack its predecessor.
         if listing.zxid < own.token {
             let numbers = (own.number.saturating_sub(NEIGHBOURS)..own.number).rev();
             let mut neighbours = numbers.map(|number| join(&own.lock, &format!("{CONTENDER}{number:010}")));

@@ -1,4 +1,4 @@
-//! Follows the holders of a service's shards for a caller that routes requests.
+//! Watches the holders of a service's shards for a caller that routes requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,6 +71,7 @@ impl RouteWatch {
             let map = self.discovery.shard_maps().current(directory, &self.service, &self.identities).await?;
             let known = std::mem::replace(&mut self.known, map.clone());
             let Some(map) = map else {
+                // The service is not sharded. The caller learns that once, as a count of zero.
                 if is_first || known.is_some() {
                     return Ok((0, BTreeMap::new()));
                 }
@@ -90,8 +91,8 @@ fn changed_routes(known: Option<&ShardMap>, map: &ShardMap) -> BTreeMap<Route, V
     // Another port changes every route.
     let known = known.filter(|known| known.service().policy().port == port);
     let route = |map: &ShardMap, shard| {
-        let claim = map.table().claims(Queue::Shard(shard)).next();
-        let instance = &map.entry(claim?)?.instance;
+        let holder = map.table().claims(Queue::Shard(shard)).next()?;
+        let instance = &map.entry(holder)?.instance;
         Some(Route { id: instance.id.clone(), endpoint: instance.endpoint(&port) })
     };
     let mut changed = BTreeMap::<Route, Vec<u32>>::new();
@@ -105,7 +106,7 @@ fn changed_routes(known: Option<&ShardMap>, map: &ShardMap) -> BTreeMap<Route, V
     changed
 }
 
-/// Returns the shards whose claims have changed, and those of the instances that have come, gone or moved.
+/// Returns the shards whose queues have changed, and those of the instances that have come, gone or moved.
 fn affected_shards(known: &ShardMap, map: &ShardMap, port: &str) -> BTreeSet<u32> {
     let mut shards: BTreeSet<u32> = map.table().changed_shards(known.table()).collect();
     let delta = map.service().since(known.service());

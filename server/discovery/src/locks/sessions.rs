@@ -31,8 +31,8 @@ impl LeaseSessions {
         LeaseSessions { coordinator, writers: WeakTable::default() }
     }
 
-    /// Opens the session of a new lease, which the guard closes. With a `request` id, all attempts of the call share one
-    /// session. A retry may need that, so it is left to expire.
+    /// Opens the session of a new lease, and returns a guard that closes it. With a `request` id, all attempts of the
+    /// call share one session. A retry may still need that session, so the guard leaves it to expire.
     pub async fn open(
         &self,
         ttl_ms: u32,
@@ -101,18 +101,21 @@ impl LeaseSessions {
                 Some(Duration::from_millis(known.timeout_ms.into()))
             })
         };
+        // This member may not have applied the session's opening yet.
         if ttl().is_none() {
             self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         }
         ttl().ok_or_else(|| Error::new(ErrorKind::SessionExpired, "unknown session or wrong password"))
     }
 
-    /// Deleting an overdue claim could break an earlier response's promise. An expiry cannot.
+    /// Fails while the lease keeps a revoked shard for too long, so that it expires. Deleting the contender instead
+    /// could end the grant within the validity that an earlier response has promised.
     async fn check_renewable(&self, session: SessionId, report: Option<&ShardReport>) -> Result<(), Error> {
         let view = self.coordinator.view();
         let overdue = || {
             let now = view.cluster_time();
             let timeout = report.map(|report| report.revocation_timeout);
+            // A revocation writes to the shard's contender, which raises its version.
             let nodes = view.with_state(|state| state.ephemeral_nodes(session, |stat| stat.version > 0));
             nodes.into_iter().find_map(|(path, stat)| {
                 let shard = overdue_shard(&path, &stat, now, timeout)?;

@@ -1,4 +1,6 @@
-//! Carries out the plans of core's [`Participant`] for the instance of a lease.
+//! Carries out the plans of core's [`Participant`] for the instance of a lease or a claim.
+//!
+//! Each shard is a lock with a queue of contenders. Core's type for such a contender is [`Claim`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -20,7 +22,7 @@ use quorate_core::tree::znode::CreateMode;
 use quorate_state::sessions::outbox::Outgoing;
 
 use super::Lease;
-use super::contenders::{deletion, exists};
+use super::contenders::{ANY_VERSION, deletion, exists};
 
 /// What a caller says about its shards.
 #[derive(Clone, Debug)]
@@ -48,6 +50,7 @@ pub struct ShardGrant {
     pub is_revoked: bool,
 }
 
+/// Takes and gives up the shards of one instance.
 pub(super) struct ShardTaker<'a> {
     lease: Lease<'a>,
     pub(super) service: ServiceName,
@@ -152,14 +155,14 @@ impl<'a> ShardTaker<'a> {
     /// Returns the transaction that deletes the released and withdrawn claims, and marks the revoked ones.
     fn give_up(&self, map: &ShardMap, plan: &Plan) -> Vec<MultiOperation> {
         let claims = self.claims(map);
-        // Each wave waits for the previous one, so that it has the whole timeout.
+        // Revoke no more shards until the revoked ones are released, so that each batch has the whole timeout.
         let may_revoke = claims.values().all(|(_, stage)| *stage != Stage::Revoked);
         let changes = claims.into_iter().filter_map(|(queue, (claim, stage))| {
             let path = || claim.path(&self.service, queue);
             let is_withdrawn = plan.withdraw.binary_search(&queue).is_ok();
             match queue {
                 Queue::Shard(_) if is_withdrawn => {
-                    // Once the holder is gone, another call may have granted this claim.
+                    // Withdraw only while the holder exists. Once it is gone, another call may have granted the shard.
                     let holder = map.table().claims(queue).next()?;
                     let mut operations = vec![exists(holder.path(&self.service, queue), holder.token)];
                     operations.extend(deletion(path(), claim.token));
@@ -170,7 +173,7 @@ impl<'a> ShardTaker<'a> {
                     let mark = MultiOperation::SetData {
                         path: path(),
                         data: Some(self.id.to_owned().into()),
-                        version: -1,
+                        version: ANY_VERSION,
                     };
                     Some(vec![exists(path(), claim.token), mark])
                 }
@@ -182,6 +185,7 @@ impl<'a> ShardTaker<'a> {
 
     async fn claim(&self) -> Result<bool, Error> {
         let discovery = self.lease.discovery;
+        // Plan again after attaching, which fences earlier calls, so that no queue is joined twice.
         let mut attached = match self.lease.stream {
             Some(_) => None,
             None => Some(self.lease.attach().await?),
@@ -197,7 +201,7 @@ impl<'a> ShardTaker<'a> {
             let creates = missing.map(|path| MultiOperation::create(path, None, CreateMode::Container));
             let operations = creates.chain(participant.transaction(&map, &plan)).collect();
             match self.write(attached.as_mut().map(|(_permit, connection)| connection), operations).await {
-                // Moves free nodes, so even one at a time gets through a tight quota.
+                // Each move frees the previous holder's node, so shards can still move one by one under a tight quota.
                 Err(error) if error.kind == ErrorKind::QuotaExceeded && plan.claim.len() > 1 => {
                     plan.claim.truncate(1)
                 }

@@ -29,13 +29,16 @@ impl Unclaimed {
     /// Removes and returns the node that an earlier stream has created for `claim`.
     pub fn adopt(&mut self, state: &State, claim: &Claim) -> Option<Node> {
         let path = match &claim.known {
-            Some(node) => (self.0.get(&node.path) == Some(&node.token)).then(|| node.path.clone())?,
+            Some(node) if self.0.get(&node.path) == Some(&node.token) => node.path.clone(),
+            // The node was deleted, or another claim has adopted it.
+            Some(_) => return None,
             None => self.find(state, &claim.subject)?,
         };
         self.0.remove_entry(&path).map(|(path, token)| Node { path, token })
     }
 
-    /// Returns a path that a claim without a notice may have created. Equal claims are interchangeable until then.
+    /// Returns a path that a claim without a notice may have created. The client knows no node of such a claim, so
+    /// it does not matter which of two equal claims gets which node.
     fn find(&self, state: &State, subject: &Subject) -> Option<String> {
         match subject {
             Subject::Lock(lock) => {
@@ -48,6 +51,7 @@ impl Unclaimed {
             Subject::Instance(claim) => {
                 let path = claim.service.instance_path(&claim.instance.id);
                 let stored = Instance::decode(state.peek(&path)?.1?).ok()?;
+                // The generation identifies the process that has registered the instance.
                 (stored.generation == claim.instance.generation).then_some(path)
             }
         }

@@ -57,7 +57,7 @@ impl Keeper {
         };
         let mut outcome = Box::pin(self.register(claim, &mut registration)).await;
         if let Some(node) = self.node.clone() {
-            // On a resumed stream, older claims get here first, and so keep their turns.
+            // On a resumed stream, older claims get here first, and so keep the shards that they had.
             registration.has_turn();
             outcome = self.follow(&node, &mut registration).await;
         }
@@ -103,7 +103,7 @@ impl Keeper {
             }
             let changed = self.next_change(&node.path);
             let is_registered = self.owns(node);
-            // Read the drain before the step, so that a notice with a drain has the shards that were planned for it.
+            // Read the drain before moving shards, so that a notice of a drain lists the shards as planned for it.
             let notice = Notice {
                 error: registration.limitation.clone(),
                 adjustments: self.lease().adjustments(&node.path).filter(|_| is_registered),
@@ -114,7 +114,9 @@ impl Keeper {
                 Some(report) if registration.has_turn() => {
                     Box::pin(self.move_shards(node, registration, report, notice, changed)).await?
                 }
+                // The instance is removed, and has no shards to give up.
                 _ if !is_registered => true,
+                // The instance takes no shards, or its predecessor in this session still manages them.
                 shards => {
                     self.post(notice);
                     let turn = OptionFuture::from(
@@ -161,14 +163,16 @@ impl Keeper {
         let is_watching = changes.watch(&taker.service.path()).and(changes.check_complete()).is_ok();
         let step = match self.lease().restore_delay(stream.ttl) {
             Some(_) => Err(Error::new(ErrorKind::Unavailable, RESTORED)),
+            // Heartbeats renew a session with a stream, so the step may also take shards.
             None => Box::pin(taker.advance(true)).await,
         };
         let is_busy = step == Ok(true);
         let mut must_retry = step.is_err() || !is_watching;
         if let Err(error) = step {
             match error.kind {
+                // The client does not rely on the claim yet, so it can still be rejected.
                 ErrorKind::BadArguments | ErrorKind::NoAuth if !self.is_announced => return Err(error),
-                // The service has got another number of shards. The client must stop before its claims are deleted.
+                // The number of shards has changed. The client must stop before its contenders are deleted.
                 ErrorKind::BadArguments => notice.state = ClaimState::Revoked,
                 _ => {}
             }
@@ -200,7 +204,7 @@ impl Keeper {
                 watched = Box::pin(changes.next_for(Some(&taker))), if is_watching => keeps_watch = watched.is_ok(),
             }
         };
-        self.wait(event, must_retry.then(|| Instant::now() + stream.ttl / 10)).await;
+        self.wait(event, must_retry.then(|| Instant::now() + stream.retry_delay())).await;
         if !keeps_watch {
             registration.changes = None;
         }
@@ -217,6 +221,7 @@ impl Keeper {
         let lease = self.lease();
         let mut denial = None;
         grants.retain(|grant| {
+            // The client may be serving this shard. If the denial lasts, `post` revokes the claim.
             if self.has_announced(grant) || report.confirmed.contains(&(grant.shard, grant.token)) {
                 return true;
             }
@@ -238,7 +243,7 @@ impl Keeper {
 }
 
 impl Stream {
-    /// Returns the places of the session's instance `id` in the queues of shards.
+    /// Returns the contenders of the session's instance `id` in the queues of shards.
     fn shard_nodes(&self, service: &ServiceName, id: &str) -> Vec<Node> {
         let root = service.shards_path();
         self.discovery.coordinator().view().with_state(|state| {
@@ -257,10 +262,10 @@ impl Stream {
     /// Removes the entries of `report` that name no node of the instance, and so have no effect.
     pub(super) fn trim_report(&self, claim: &InstanceClaim, report: &mut ShardReport) {
         let nodes = self.shard_nodes(&claim.service, &claim.instance.id);
-        let places = BTreeSet::from_iter(nodes.iter().map(|node| (parent(&node.path), node.token)));
+        let contenders = BTreeSet::from_iter(nodes.iter().map(|node| (parent(&node.path), node.token)));
         for entries in [&mut report.confirmed, &mut report.released] {
             entries.retain(|(shard, token)| {
-                places.contains(&(&Queue::Shard(*shard).path(&claim.service), *token))
+                contenders.contains(&(&Queue::Shard(*shard).path(&claim.service), *token))
             });
         }
     }

@@ -33,8 +33,9 @@ pub(super) struct Keeper {
     /// The earlier claim on the same path, if the client was releasing one.
     predecessor: Option<watch::Sender<Update>>,
     charge: Charge,
+    /// The latest notice, which is not sent twice.
     posted: Option<Notice>,
-    /// When a denial that lasts will cost the claim.
+    /// When the claim is revoked, unless the client regains its rights first.
     revoke_at: Option<Instant>,
 }
 
@@ -68,6 +69,7 @@ impl Keeper {
 
     pub async fn run(mut self, subject: Subject) {
         let path = subject.exclusive_path();
+        // The path is free only once the predecessor's keeper has deleted its node.
         if let Some(predecessor) = self.predecessor.take().filter(|_| self.node.is_none()) {
             predecessor.closed().await;
         }
@@ -81,6 +83,7 @@ impl Keeper {
         let Keeper { stream, xid, node, updates, .. } = self;
         stream
             .post(xid, Notice { state: ClaimState::Ended, node, error: outcome.err(), ..Notice::default() });
+        // Closing the channel lets a later claim on the same path start.
         drop(updates);
         let releases = &mut stream.table.lock().releases;
         if let Some(path) = path.filter(|path| releases.get(path).is_some_and(watch::Sender::is_closed)) {
@@ -175,10 +178,8 @@ impl Keeper {
 
     /// Waits for `event`, for the time `due`, or for a change of the client's update or rights.
     pub async fn wait(&mut self, event: impl Future<Output = ()>, due: Option<Instant>) {
-        let due = due
-            .into_iter()
-            .chain(self.revoke_at.filter(|_| self.posted.is_some() && !self.is_revoked()))
-            .min();
+        let revoke_at = self.revoke_at.filter(|_| self.posted.is_some() && !self.is_revoked());
+        let due = due.into_iter().chain(revoke_at).min();
         tokio::select! {
             biased;
             () = event => {}
@@ -190,9 +191,11 @@ impl Keeper {
 
     /// Returns once `nodes` are gone. The first two are deleted in one transaction.
     pub async fn delete(&self, mut nodes: Vec<Node>) {
+        // Each deletion takes two operations: a guard and the delete.
         let batch =
             (self.stream.discovery.coordinator().limits().transaction_operations / 2).clamp(1, BATCH_MAX);
         let mut identities = self.identities.to_vec();
+        let mut has_cleanup_identity = false;
         let mut backoff = Backoff::default();
         while !nodes.is_empty() {
             let batch = batch.min(nodes.len());
@@ -205,10 +208,9 @@ impl Keeper {
             match self.stream.writer.write(&identities, None, &Operation::Multi(operations), None).await {
                 Ok(_) => {}
                 // A client needs no right to give up its own nodes, which it could also do by ending its session.
-                Err(error)
-                    if error.kind == ErrorKind::NoAuth && identities.len() == self.identities.len() =>
-                {
+                Err(error) if error.kind == ErrorKind::NoAuth && !has_cleanup_identity => {
                     identities.push(Identity::cleanup());
+                    has_cleanup_identity = true;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "failed to release a claim; will retry");

@@ -2,7 +2,7 @@
 
 use futures_util::future::OptionFuture;
 use quorate_core::error::{Error, ErrorKind};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use super::keeper::{Keeper, deleted};
 use super::{ClaimState, Intent, LockClaim, Node, Notice};
@@ -23,7 +23,7 @@ impl Keeper {
         if !self.is_announced {
             self.lease().check_readable(&contender.lock)?;
         }
-        // A client that has had a notice of such a claim holds the lock.
+        // A claim that may not wait has had a notice only if it got the lock. It must not end on a resumed stream.
         let may_wait = claim.may_wait || self.is_announced;
         Box::pin(self.await_turn(&node, &contender, may_wait)).await?;
         while self.latest().intent == Intent::Hold {
@@ -61,7 +61,8 @@ impl Keeper {
         self.lease().check_lock_path(&claim.path)?;
         let created = self.lease().create_contender(None, &claim.path, claim.data.take()).await;
         self.record_creation(created.map_err(|error| match error.kind {
-            // Other clients have kept changing the lock's parents. These kinds would mean something else to the client.
+            // Other clients have kept changing the lock's parents. The client would take these kinds to mean that
+            // the lock has another holder, or that its contender was deleted.
             ErrorKind::NodeExists | ErrorKind::NoNode => Error::new(ErrorKind::Overloaded, error.to_string()),
             _ => error,
         })?)
@@ -80,21 +81,34 @@ impl Keeper {
                 return Err(deleted(node));
             }
             // Subscribe while the state is locked, or the predecessor could leave unnoticed.
-            let departure = coordinator.view().with_state(|state| {
+            let predecessor = coordinator.view().with_state(|state| {
                 queue.predecessor(state, contender).map(|found| found.map(|path| self.next_change(&path)))
             });
-            let (departure, delay, warning) = match (departure, self.lease().restore_delay(stream.ttl)) {
+            let mut departure = None;
+            let mut delay: Option<Duration> = None;
+            let mut warning: Option<Error> = None;
+            match (predecessor, self.lease().restore_delay(stream.ttl)) {
+                // The contender is first. The client may have lost its right to the lock while it waited.
                 (Ok(None), None) if !may_hold => return self.lease().check_may_take(&contender.lock),
+                // A client without the right keeps the lock only if it has certainly held it on the earlier stream.
                 (Ok(None), None) if self.denial(contender).is_none() || self.has_never_waited(contender) => {
                     return Ok(());
                 }
-                // A holder must get its time to stop, and a waiter must not start. `Waiting` does both.
-                (Ok(None), None) => (None, None, None),
-                (Ok(None), delay) => (None, delay, Some(Error::new(ErrorKind::Unavailable, RESTORED))),
-                (Ok(departure), _) => (departure, None, None),
+                // It is either a holder, which must get time to stop, or a waiter, which must not start. The notice
+                // `Waiting` serves both.
+                (Ok(None), None) => {}
+                // A holder from before the restore may still be running.
+                (Ok(None), Some(left)) => {
+                    delay = Some(left);
+                    warning = Some(Error::new(ErrorKind::Unavailable, RESTORED));
+                }
+                (Ok(Some(signal)), _) => departure = Some(signal),
                 // The queue cannot be read while it is being imported.
-                (Err(error), _) => (None, Some(stream.ttl / 10), Some(error)),
-            };
+                (Err(error), _) => {
+                    delay = Some(stream.retry_delay());
+                    warning = Some(error);
+                }
+            }
             if !may_wait {
                 let detail = warning
                     .map_or_else(|| format!("another client holds {}", contender.lock), |error| error.detail);

@@ -39,7 +39,7 @@ pub struct Claim {
 /// What a claim keeps.
 #[derive(Debug)]
 pub enum Subject {
-    /// A place in the queue of a lock.
+    /// A contender in the queue of a lock.
     Lock(LockClaim),
     /// An ephemeral node.
     Node(Create),
@@ -69,7 +69,7 @@ pub struct InstanceClaim {
     pub adjustments: Option<Adjustments>,
 }
 
-/// The latest of what a client has said about a claim.
+/// The parts of a claim that its client can change.
 #[derive(Clone, Debug)]
 pub struct Update {
     /// What the member should do.
@@ -78,7 +78,7 @@ pub struct Update {
     pub shards: Option<Arc<ShardReport>>,
 }
 
-/// What a client wants the member to do with a claim. It only ever rises.
+/// What a client wants the member to do with a claim. It never returns to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Intent {
     /// Acquire it, and report its changes.

@@ -52,13 +52,15 @@ const STARTING_BYTES_MAX: usize = 32 << 20;
 const NOTICE_BYTES_MAX: usize = 8 << 20;
 /// A batch of notices ends once it has this size.
 const BATCH_BYTES: usize = 256 << 10;
+/// A keeper repeats a failed step this many times in a TTL.
+const RETRIES_PER_TTL: u32 = 10;
 
 /// The claims of one stream. Dropping it stops keeping them, but leaves their nodes.
 pub struct Claims {
     stream: Arc<Stream>,
     unclaimed: Unclaimed,
     highest_xid: u64,
-    /// Starts with the first claim.
+    /// The task that runs the keepers, and the channel that passes it new ones. It starts with the first claim.
     task: Option<(mpsc::Sender<BoxFuture<'static, ()>>, TaskGuard)>,
 }
 
@@ -73,8 +75,8 @@ struct Stream {
     ttl: Duration,
     outbox: Outbox,
     starting_bytes: Arc<Semaphore>,
-    /// By an instance's path, the turn to manage its shards. Their nodes name only the session and the instance's id, so
-    /// a replaced instance must give up its shards before its successor in the same session takes any.
+    /// By an instance's path, the permit to manage its shards. Their nodes name only the session and the instance's id,
+    /// so a replaced instance must give up its shards before its successor in the same session takes any.
     turns: WeakTable<String, Semaphore>,
     table: Mutex<Table>,
     has_notices: Notify,
@@ -96,8 +98,14 @@ struct Table {
 /// Counts the memory of a claim's keeper.
 struct Charge {
     keeper: Reservation,
-    /// The request, which is kept until the claim has its node.
-    request: Option<(OwnedSemaphorePermit, BacklogShare)>,
+    /// The request is kept only until the claim has its node.
+    request: Option<RequestCharge>,
+}
+
+/// Counts a claim's request against [`STARTING_BYTES_MAX`] and in the client's backlog.
+struct RequestCharge {
+    _permit: OwnedSemaphorePermit,
+    _share: BacklogShare,
 }
 
 impl Claims {
@@ -126,7 +134,7 @@ impl Claims {
     pub async fn wait_for_capacity(&self) {
         let has_capacity = || {
             let bytes = self.stream.table.lock().notice_bytes;
-            bytes < SHORT_QUEUE_BYTES || bytes < NOTICE_BYTES_MAX && !self.stream.outbox.backlog().is_full()
+            bytes < SHORT_QUEUE_BYTES || (bytes < NOTICE_BYTES_MAX && !self.stream.outbox.backlog().is_full())
         };
         while !has_capacity() {
             self.stream.notices_taken.notified().await;
@@ -136,7 +144,8 @@ impl Claims {
     /// Makes or changes the claim `xid`. Does not wait, so that it delays no heartbeat.
     pub fn submit(&mut self, xid: u64, mut claim: Claim, identities: &[Identity]) {
         let backlog = self.stream.outbox.backlog().clone();
-        // The report of a claim that has shards must not be rejected. Without its surplus, the limits on nodes bound it.
+        // A report cannot be rejected, because the instance may hold shards. When memory is short, it is trimmed
+        // instead to the instance's nodes, whose number is limited.
         if backlog.is_full()
             && let (Subject::Instance(instance), Some(report)) = (&claim.subject, &mut claim.update.shards)
         {
@@ -188,7 +197,10 @@ impl Claims {
             claim.is_resent.then(|| view.with_state(|state| self.unclaimed.adopt(state, &claim))).flatten();
         // A removed instance may still have shards, and so needs a keeper.
         let may_have_shards = claim.is_resent && matches!(claim.subject, Subject::Instance(_));
-        if let (None, Some(node), false) = (&adopted, &claim.known, may_have_shards) {
+        if adopted.is_none()
+            && !may_have_shards
+            && let Some(node) = &claim.known
+        {
             let error = Some(keeper::deleted(node));
             self.stream.post(
                 xid,
@@ -202,11 +214,13 @@ impl Claims {
         charge.keeper.set(keeper_bytes);
         // A claim that has its node was admitted on an earlier stream, and must not be lost to a shortage.
         if adopted.is_none() {
+            // The session may still have contenders for the instance's shards, which only a keeper deletes.
             let must_clean_up =
                 may_have_shards && claim.update.shards.is_some() && !self.unclaimed.is_empty();
             let admitted = if must_clean_up { Ok(()) } else { self.stream.admit(&claim, &charge.keeper) };
             match admitted.and_then(|()| self.stream.charge_request(keeper_bytes, claim.bytes)) {
                 Ok(request) => charge.request = Some(request),
+                // Ending the claim would leave those contenders behind, so the client must reconnect and resend it.
                 Err(error) if must_clean_up => {
                     self.stream.outbox.close(error);
                     return None;
@@ -248,11 +262,7 @@ impl Stream {
         Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
-    fn charge_request(
-        &self,
-        keeper_bytes: usize,
-        request_bytes: usize,
-    ) -> Result<(OwnedSemaphorePermit, BacklogShare), Error> {
+    fn charge_request(&self, keeper_bytes: usize, request_bytes: usize) -> Result<RequestCharge, Error> {
         let bytes = (keeper_bytes + request_bytes).min(STARTING_BYTES_MAX);
         let permit = self.starting_bytes.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
             let detail = format!(
@@ -261,7 +271,11 @@ impl Stream {
             );
             Error::new(ErrorKind::Overloaded, detail)
         })?;
-        Ok((permit, self.outbox.backlog().share(request_bytes)))
+        Ok(RequestCharge { _permit: permit, _share: self.outbox.backlog().share(request_bytes) })
+    }
+
+    fn retry_delay(&self) -> Duration {
+        self.ttl / RETRIES_PER_TTL
     }
 
     fn post(&self, xid: u64, notice: Notice) {
