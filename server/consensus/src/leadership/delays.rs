@@ -41,7 +41,7 @@ struct Peer {
     sync: Duration,
     pause: Duration,
     measured_at: Time,
-    /// Whether a handshake has failed or its lease has expired since the measurement.
+    /// Whether a handshake has failed or its leader lease has expired since the measurement.
     is_suspected: bool,
 }
 
@@ -133,8 +133,9 @@ impl Delays {
         self.slowest(now, &self.quorum(now, [self.member].into(), Some(leader)))
     }
 
-    /// Returns the delay for the lease of `leader`. Beyond [`ROUND_TRIP_SLOW`], its round trip counts only as far
-    /// as a quorum without it is slow too. A degrading link would otherwise lengthen the timeout that should detect it.
+    /// Returns the delay for the leader lease of `leader`. Beyond [`ROUND_TRIP_SLOW`], its round trip counts only as
+    /// far as a quorum without it is slow too. A degrading link would otherwise lengthen the timeout that should detect
+    /// it.
     pub fn of_leader(&self, now: Time, leader: u64) -> Delay {
         let delay = self.with(now, leader);
         let ceiling =

@@ -126,7 +126,7 @@ impl Timeouts {
 
     /// Returns how long a follower supports the leader after a heartbeat. The next one follows the response.
     /// If the leader has closed its stream, there is no allowance for a retransmission.
-    pub(crate) fn lease(self, is_disconnected: bool) -> Duration {
+    pub(crate) fn leader_lease(self, is_disconnected: bool) -> Duration {
         let measured = self.floors.heartbeat + self.delay(if is_disconnected { 1 } else { 5 }, 0);
         measured.min(RESPONSE_WAIT_MAX).max(self.floors.election_max)
     }
@@ -142,7 +142,7 @@ impl Timeouts {
         SECOND + self.delay(8, 4)
     }
 
-    /// Returns the time from a lease's expiry until every member could have won a pre-vote.
+    /// Returns the time from a leader lease's expiry until every member could have won a pre-vote.
     pub(super) fn first_turn(self) -> Duration {
         2 * self.floors.election_max + self.delay(6, 0)
     }

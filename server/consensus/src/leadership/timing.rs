@@ -31,7 +31,7 @@ pub struct TimingModel {
 
 struct Measured {
     delays: Delays,
-    /// The leader or candidate that has this member's lease.
+    /// The leader or candidate that has this member's leader lease.
     leader: Option<u64>,
     /// The delay of a quorum with `leader`. Requests read it often, so it is computed at each update.
     quorum: Delay,

@@ -12,7 +12,7 @@ use super::types::{Action, Ballot, LogPosition, PreVote, PreVoteResponse, Time, 
 use crate::leadership::Reason;
 use crate::leadership::timeouts::Timeouts;
 
-/// The state of a member from the expiry of a lease until the next one.
+/// The state of a member from the expiry of a leader lease until the next one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Campaign {
     /// When the wait for this member's turn began.
@@ -27,7 +27,7 @@ pub(super) struct Campaign {
     /// The highest term that a voter has reported. It does not end the campaign: Raft learns it in the real vote.
     term: u64,
     polls: BTreeMap<MemberId, Poll>,
-    /// The end of the log when the lease expired.
+    /// The end of the log when the leader lease expired.
     initial_log: Option<LogPosition>,
 }
 
@@ -49,7 +49,7 @@ impl Campaign {
 
     /// Returns the log position that a rival must have for this member's pre-vote.
     ///
-    /// Entries that arrived after the lease's expiry do not count. A leader that keeps appending would otherwise
+    /// Entries that arrived after the leader lease's expiry do not count. A leader that keeps appending would otherwise
     /// outdate every request in flight. The rival may lose the real vote, but its term ends that leadership.
     pub fn required_log(&self, view: &View) -> Option<LogPosition> {
         self.initial_log.min(view.last_log)

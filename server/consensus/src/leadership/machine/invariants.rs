@@ -11,7 +11,7 @@ impl Machine {
                 self.ballot.is_won && self.ballot.member == self.member,
                 "a leader has won the highest ballot"
             );
-            debug_assert!(self.lease.is_some(), "a leader supports itself");
+            debug_assert!(self.leader_lease.is_some(), "a leader supports itself");
             debug_assert_eq!(self.announced, self.ballot, "a leader has announced its election");
         }
         debug_assert!(self.announced <= self.ballot, "only an observed ballot is announced");

@@ -2,10 +2,10 @@
 //! resign. It has no clock, locks, I/O or async: it takes events and the time, and returns actions and a deadline.
 //!
 //! ```text
-//!                 the lease expires
+//!              the leader lease expires
 //!    Following ───────────────────────▶ Campaigning: waits for its turn, polls the voters,
 //!      │   ▲   ◀───────────────────────              and starts Raft's election
-//!      │   │      a new lease: a leader, or a vote for a candidate (also for itself)
+//!      │   │      a new leader lease: a leader, or a vote for a candidate (also for itself)
 //!  won │   │ a higher vote
 //!      ▼   │
 //!     Leading: sends heartbeats. A hand-over or a suspension pauses it, and it resumes unless it was replaced.
@@ -24,7 +24,7 @@
 mod campaign;
 mod invariants;
 mod leader;
-mod lease;
+mod leader_lease;
 mod links;
 mod replication;
 #[cfg(test)]
@@ -40,7 +40,7 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 
 use self::campaign::Campaign;
 use self::leader::{Circumstances, Leader, Yield};
-use self::lease::Lease;
+use self::leader_lease::LeaderLease;
 pub(crate) use self::replication::PROGRESS_BYTES_MIN;
 use self::replication::Replication;
 pub(crate) use self::types::*;
@@ -61,11 +61,11 @@ pub(crate) struct Machine {
     role: Role,
     /// The highest ballot that this member has seen. Messages with a lower one come from a deposed leader.
     ballot: Ballot,
-    /// The lease of `ballot`. `None` until its member has contacted this process.
-    lease: Option<Lease>,
+    /// The leader lease of `ballot`. `None` until its member has contacted this process.
+    leader_lease: Option<LeaderLease>,
     /// The number of failed elections since a leader last worked.
     failures: u32,
-    /// The members whose lease has expired since then. The others get the first turn.
+    /// The members whose leader lease has expired since then. The others get the first turn.
     suspects: BTreeSet<MemberId>,
     handover: Option<Handover>,
     suspension: Option<Suspension>,
@@ -144,26 +144,26 @@ impl Machine {
                 }
             }
             Event::HeartbeatHandled(ballot) => {
-                if let Some(lease) = self.lease_of(ballot) {
+                if let Some(lease) = self.leader_lease_of(ballot) {
                     lease.finish_heartbeat(now);
                 }
             }
             Event::VoteStarted => self.pending_votes += 1,
             Event::VoteFinished => self.pending_votes -= 1,
             Event::Receiving(is_receiving) => {
-                if let Some(lease) = &mut self.lease {
+                if let Some(lease) = &mut self.leader_lease {
                     lease.receiving_at = is_receiving.then_some(now);
                 }
             }
             Event::Disconnected(ballot) => {
-                if let Some(lease) = self.lease_of(ballot) {
+                if let Some(lease) = self.leader_lease_of(ballot) {
                     lease.is_disconnected = true;
                     return true;
                 }
             }
             Event::Confirmed { leader } => {
                 if self.ballot.is_won && self.ballot.member == leader {
-                    self.lease.get_or_insert(Lease::new(now, 0)).confirmed_at = Some(now);
+                    self.leader_lease.get_or_insert(LeaderLease::new(now, 0)).confirmed_at = Some(now);
                     self.failures = 0;
                     self.suspects.clear();
                 }
@@ -283,7 +283,7 @@ impl Machine {
     /// Decides whether this member would vote for another.
     pub fn pre_vote(&mut self, now: Time, view: &View, request: PreVote) -> bool {
         if !self.leads() {
-            // The lease may have expired since the last poll.
+            // The leader lease may have expired since the last poll.
             self.follow(now, view);
         }
         let rival = request.ballot.member;
@@ -304,7 +304,7 @@ impl Machine {
             return false;
         }
         match &mut self.role {
-            // The current leader or candidate still has its lease.
+            // The current leader or candidate still has its leader lease.
             Role::Following => false,
             // A leader supports a rival only if it wants to be replaced, or has lost its quorum.
             Role::Leading(_) => self.has_resigned() || now >= self.expiry(now, view).0,
@@ -329,7 +329,7 @@ impl Machine {
         self.ballot
     }
 
-    /// Returns whether the lease has expired.
+    /// Returns whether the leader lease has expired.
     pub fn is_campaigning(&self) -> bool {
         matches!(self.role, Role::Campaigning(_))
     }
@@ -356,7 +356,7 @@ impl Machine {
 
     /// Returns whether an append has arrived in part.
     pub fn is_receiving(&self) -> bool {
-        self.lease.as_ref().is_some_and(|lease| lease.receiving_at.is_some())
+        self.leader_lease.as_ref().is_some_and(|lease| lease.receiving_at.is_some())
     }
 
     /// Returns whether this member may lack entries that it has acknowledged.
@@ -385,7 +385,7 @@ impl Machine {
     }
 
     /// Returns whether this member wants to be replaced as the leader. It then sends no heartbeats and confirms no
-    /// reads, so that its leases expire.
+    /// reads, so that its leader leases expire.
     pub fn has_resigned(&self) -> bool {
         self.suspension.is_some()
             || (self.handover.is_some() && is_injected(InjectedBug::FailedTransferStalls))
@@ -404,12 +404,12 @@ impl Machine {
     }
 
     /// Returns the leader lease, if `ballot` has it.
-    fn lease_of(&mut self, ballot: Ballot) -> Option<&mut Lease> {
-        self.lease.as_mut().filter(|_| ballot == self.ballot)
+    fn leader_lease_of(&mut self, ballot: Ballot) -> Option<&mut LeaderLease> {
+        self.leader_lease.as_mut().filter(|_| ballot == self.ballot)
     }
 
-    /// Grants or renews the lease of `ballot`. Returns `None` if a higher ballot is known.
-    fn observe(&mut self, now: Time, ballot: Ballot) -> Option<&mut Lease> {
+    /// Grants or renews the leader lease of `ballot`. Returns `None` if a higher ballot is known.
+    fn observe(&mut self, now: Time, ballot: Ballot) -> Option<&mut LeaderLease> {
         if ballot < self.ballot {
             return None;
         }
@@ -419,7 +419,7 @@ impl Machine {
             }
             self.ballot = ballot;
             self.role = Role::Following;
-            self.lease = None;
+            self.leader_lease = None;
             self.handover = None;
             self.reach = None;
             self.forwarding = Forwarding::Works;
@@ -432,7 +432,7 @@ impl Machine {
                 self.announce(self.reason);
             }
         }
-        let lease = self.lease.get_or_insert(Lease::new(now, self.failures));
+        let lease = self.leader_lease.get_or_insert(LeaderLease::new(now, self.failures));
         lease.renew(now);
         Some(lease)
     }
@@ -521,7 +521,7 @@ impl Machine {
     }
 
     fn expiry(&self, now: Time, view: &View) -> (Time, Reason) {
-        self.lease
+        self.leader_lease
             .as_ref()
             .map_or((now, Reason::Startup), |lease| lease.expiry(now, self.ballot, view.with_leader))
     }
@@ -583,7 +583,7 @@ impl Machine {
         let Role::Leading(leader) = &mut self.role else { return };
         if std::mem::replace(&mut leader.is_leaving, true) {
             self.role = Role::Following;
-            self.lease = None;
+            self.leader_lease = None;
             self.actions.push(Action::StepDown(self.ballot));
         } else if let Some(&to) = leader.links.nearest_voters().first() {
             self.hand_over_to(now, view, to, Reason::Removal);
@@ -597,7 +597,7 @@ impl Machine {
     }
 
     fn follow(&mut self, now: Time, view: &View) -> Time {
-        if let Some(lease) = self.lease.as_mut().filter(|_| view.is_disk_stalled) {
+        if let Some(lease) = self.leader_lease.as_mut().filter(|_| view.is_disk_stalled) {
             // This member may be what stalls the leader's commits.
             lease.stalled_since = None;
         }
@@ -607,11 +607,11 @@ impl Machine {
             self.role = Role::Following;
             return expiry;
         }
-        // The vote that is being stored will grant a new lease.
+        // The vote that is being stored will grant a new leader lease.
         if self.pending_votes > 0 {
             return now + self.floors.heartbeat;
         }
-        if let Some(lease) = &self.lease {
+        if let Some(lease) = &self.leader_lease {
             self.failures = lease.failures_at_expiry();
             self.suspects.insert(self.ballot.member);
         }
@@ -639,7 +639,7 @@ impl Machine {
         }
     }
 
-    /// Returns the time between the lease's expiry and this member's turn.
+    /// Returns the time between the leader lease's expiry and this member's turn.
     fn campaign_delay(&self, view: &View, reason: Reason) -> Duration {
         let stagger = view.without_leader.campaign_stagger();
         if view.voters.except(self.member).is_empty() {

@@ -196,7 +196,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Action {
     SendHeartbeats,
-    /// Run a read index round. It renews the lease if only the heartbeats' connection is stuck.
+    /// Run a read index round. It renews the leader lease if only the heartbeats' connection is stuck.
     CheckLeader,
     RequestPreVote {
         voter: MemberId,

@@ -13,7 +13,7 @@ use crate::leadership::timeouts::Timeouts;
 
 /// What this member has seen of one leader or candidate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Lease {
+pub(super) struct LeaderLease {
     granted_at: Time,
     /// The number of failed elections before this one.
     failures: u32,
@@ -32,9 +32,9 @@ pub(super) struct Lease {
     pub awaits_snapshot: bool,
 }
 
-impl Lease {
-    pub fn new(now: Time, failures: u32) -> Lease {
-        Lease { granted_at: now, failures, heard_at: now, ..Lease::default() }
+impl LeaderLease {
+    pub fn new(now: Time, failures: u32) -> LeaderLease {
+        LeaderLease { granted_at: now, failures, heard_at: now, ..LeaderLease::default() }
     }
 
     /// Records a message of the leader.
@@ -67,7 +67,7 @@ impl Lease {
         // not after a disconnect: a suspended leader of release 0.3 closes its streams, but still serves reads.
         let round_at = self.confirmed_at.filter(|_| !self.is_disconnected).unwrap_or_default();
         let alive_at = round_at.clamp(heard_at, heard_at + 2 * timeouts.unconfirmed());
-        let silent = alive_at + timeouts.lease(self.is_disconnected);
+        let silent = alive_at + timeouts.leader_lease(self.is_disconnected);
 
         // Heartbeats alone do not show that the leader has a quorum, or accepts connections.
         let unconfirmed = match self.confirmed_at {
