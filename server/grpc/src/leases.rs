@@ -8,7 +8,7 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
 use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
-use quorate_discovery::locks::{Granted, Lease, LeaseKey, NewLease};
+use quorate_discovery::locks::{CallerSession, Granted, LeaseKey, NewLease};
 use quorate_discovery::registrar::Adjustments;
 use quorate_proto::convert::bytes16;
 use quorate_proto::v1;
@@ -60,8 +60,8 @@ pub(super) fn lease<'a>(
     context: &'a ServiceContext,
     wire: Option<&v1::Lease>,
     identities: &'a [Identity],
-) -> Result<Lease<'a>, Status> {
-    Ok(Lease::new(&context.discovery, key(wire).map_err(to_status)?, identities))
+) -> Result<CallerSession<'a>, Status> {
+    Ok(CallerSession::new(&context.discovery, key(wire).map_err(to_status)?, identities))
 }
 
 /// Extracts the session id and password from a lease.

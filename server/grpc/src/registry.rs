@@ -11,7 +11,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
 use quorate_discovery::checks::CheckResult;
-use quorate_discovery::locks::{Granted, Lease};
+use quorate_discovery::locks::{CallerSession, Granted};
 use quorate_discovery::policies::{Expected, PolicyParts};
 use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
@@ -493,7 +493,7 @@ impl LeaseRenewer {
         let task = TaskGuard::spawn("lease renewal", async move {
             let end = loop {
                 sleep_until(discovery.renewal_time(pause)).await;
-                match renew(Lease::new(&discovery, (session, password), &[]), &path).await {
+                match renew(CallerSession::new(&discovery, (session, password), &[]), &path).await {
                     Ok(()) => drop(sender.send_replace(Ok(discovery.coordinator().view().last_zxid()))),
                     Err(error) => break error,
                 }
@@ -514,7 +514,7 @@ impl LeaseRenewer {
     }
 }
 
-async fn renew(lease: Lease<'_>, path: &str) -> Result<(), Error> {
+async fn renew(lease: CallerSession<'_>, path: &str) -> Result<(), Error> {
     loop {
         match lease.extend(path).await {
             Ok(_) => return Ok(()),

@@ -19,7 +19,7 @@ use quorate_core::state::Caller;
 use quorate_core::tree::path::{join, last_name, parent};
 use quorate_core::tree::znode::CreateMode;
 
-use super::{Changes, Lease};
+use super::{CallerSession, Changes};
 use crate::writer::Written;
 
 /// The expected version that matches every version of a node.
@@ -40,7 +40,7 @@ impl Contender {
     }
 }
 
-impl Lease<'_> {
+impl CallerSession<'_> {
     /// Joins the queue of the lock at `path`, unless the lease is in it. Returns its contender's token.
     pub async fn enqueue(self, path: &str, data: Option<Bytes>) -> Result<Zxid, Error> {
         self.check_lock_path(path)?;

@@ -17,7 +17,7 @@ use quorate_core::tree::znode::Stat;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::contenders::{Contender, lost};
-use super::{Changes, EVENTS_MAX, Lease, LeaseKey, RENEWALS_PER_TTL};
+use super::{CallerSession, Changes, EVENTS_MAX, LeaseKey, RENEWALS_PER_TTL};
 use crate::Discovery;
 
 /// How long a caller that has given up waits for its session to close. Afterwards the session is left to expire.
@@ -151,12 +151,12 @@ impl NewLease<'_> {
         Ok(Granted { key: lease.key(), path: contender.path, token: contender.token, ttl_ms })
     }
 
-    fn lease(&self, Connection { attachment, .. }: &Connection) -> Lease<'_> {
-        Lease::new(self.discovery, (attachment.session, attachment.password), self.identities)
+    fn lease(&self, Connection { attachment, .. }: &Connection) -> CallerSession<'_> {
+        CallerSession::new(self.discovery, (attachment.session, attachment.password), self.identities)
     }
 }
 
-impl Lease<'_> {
+impl CallerSession<'_> {
     /// Returns whether a caller whose contender with this `token` was deleted joins the queue again.
     fn may_rejoin(&self, path: &str, token: Zxid, wait: Wait) -> bool {
         // An operator who deletes only this contender wants it out of the queue.

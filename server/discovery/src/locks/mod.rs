@@ -58,7 +58,7 @@ use crate::{Discovery, resumption};
 const STEPS_MIN: usize = 3;
 /// The maximum number of watch events that one wake-up consumes.
 const EVENTS_MAX: usize = 4096;
-/// The warning during a [`Lease::restore_delay`].
+/// The warning during a [`CallerSession::restore_delay`].
 const RESTORED: &str = "the cluster was restored; waiting until earlier leases have ended";
 /// A lease whose caller waits is renewed at least this many times in a TTL.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -69,7 +69,7 @@ const ROUNDED_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// A session with its caller's identities: a lease during one call, or a stream's session during a keeper's step.
 #[derive(Clone, Copy)]
-pub struct Lease<'a> {
+pub struct CallerSession<'a> {
     discovery: &'a Discovery,
     session: SessionId,
     password: [u8; 16],
@@ -135,14 +135,14 @@ impl Discovery {
     }
 }
 
-impl<'a> Lease<'a> {
+impl<'a> CallerSession<'a> {
     /// Returns the lease that a unary call with these `identities` names.
     pub fn new(
         discovery: &'a Discovery,
         (session, password): LeaseKey,
         identities: &'a [Identity],
-    ) -> Lease<'a> {
-        Lease { discovery, session, password, identities, stream: None }
+    ) -> CallerSession<'a> {
+        CallerSession { discovery, session, password, identities, stream: None }
     }
 
     /// Renews the lease, takes the next steps for its shards, and returns what it holds.

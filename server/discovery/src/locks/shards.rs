@@ -21,7 +21,7 @@ use quorate_core::registry::{Service, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 use quorate_state::sessions::outbox::Outgoing;
 
-use super::Lease;
+use super::CallerSession;
 use super::contenders::{ANY_VERSION, deletion, exists};
 
 /// What a caller says about its shards.
@@ -52,7 +52,7 @@ pub struct ShardGrant {
 
 /// Takes and gives up the shards of one instance.
 pub(super) struct ShardTaker<'a> {
-    lease: Lease<'a>,
+    caller: CallerSession<'a>,
     pub(super) service: ServiceName,
     id: &'a str,
     report: &'a ShardReport,
@@ -64,7 +64,7 @@ pub(super) struct ShardTaker<'a> {
 
 impl<'a> ShardTaker<'a> {
     pub(super) fn new(
-        lease: Lease<'a>,
+        caller: CallerSession<'a>,
         path: &'a str,
         report: &'a ShardReport,
     ) -> Result<ShardTaker<'a>, Error> {
@@ -73,10 +73,10 @@ impl<'a> ShardTaker<'a> {
                 "lease.path: names no instance; pass the lease that Register returned",
             ));
         };
-        Ok(ShardTaker { lease, service, id, report, registration: None, planned: None })
+        Ok(ShardTaker { caller, service, id, report, registration: None, planned: None })
     }
 
-    /// Takes one step, and returns whether another may follow at once. Unless the lease `is_renewed`, the step only
+    /// Takes one step, and returns whether another may follow at once. Unless the session `is_renewed`, the step only
     /// gives shards up.
     pub(super) async fn advance(&mut self, is_renewed: bool) -> Result<bool, Error> {
         self.planned = None;
@@ -89,7 +89,7 @@ impl<'a> ShardTaker<'a> {
 
     /// Returns the instance's shards in ascending order. A holder needs no right to learn what it holds.
     pub(super) async fn grants(&self) -> Result<Vec<ShardGrant>, Error> {
-        let discovery = self.lease.discovery;
+        let discovery = self.caller.discovery;
         let map = discovery
             .shard_maps()
             .current(discovery.directory(), &self.service, &[Identity::superuser()])
@@ -125,7 +125,7 @@ impl<'a> ShardTaker<'a> {
     /// Commits the next plan, and returns whether it has written anything.
     async fn step(&mut self, is_renewed: bool) -> Result<bool, Error> {
         let Some(map) = self.map().await? else {
-            let service = self.lease.discovery.directory().service(&self.service);
+            let service = self.caller.discovery.directory().service(&self.service);
             if self.registered(&service).is_none() {
                 return Ok(false);
             }
@@ -184,11 +184,11 @@ impl<'a> ShardTaker<'a> {
     }
 
     async fn claim(&self) -> Result<bool, Error> {
-        let discovery = self.lease.discovery;
+        let discovery = self.caller.discovery;
         // Plan again after attaching, which fences earlier calls, so that no queue is joined twice.
-        let mut attached = match self.lease.stream {
+        let mut attached = match self.caller.stream {
             Some(_) => None,
-            None => Some(self.lease.attach().await?),
+            None => Some(self.caller.attach().await?),
         };
         let Some(map) = self.map().await? else { return Ok(false) };
         check_same_count(&self.service, map.table().count(), Some(self.report.count))?;
@@ -215,7 +215,7 @@ impl<'a> ShardTaker<'a> {
             self.claims(map).into_iter().map(|(queue, (claim, stage))| (queue, (claim.token, stage)));
         Participant {
             id: self.id,
-            session: self.lease.session,
+            session: self.caller.session,
             earlier_sessions: &[],
             registered: self.registered(map.service()),
             placement: self.report.placement,
@@ -229,7 +229,7 @@ impl<'a> ShardTaker<'a> {
         let mut claims = BTreeMap::new();
         for &queue in map.queues_of(self.id) {
             let is_own =
-                |(_, claim): &(usize, &Claim)| claim.session == self.lease.session && *claim.id == *self.id;
+                |(_, claim): &(usize, &Claim)| claim.session == self.caller.session && *claim.id == *self.id;
             let Some((place, claim)) = map.table().claims(queue).enumerate().find(is_own) else { continue };
             let stage = match queue {
                 Queue::Shard(_) if place > 0 => Stage::Queued,
@@ -247,17 +247,17 @@ impl<'a> ShardTaker<'a> {
     }
 
     fn registered(&self, service: &Service) -> Option<Zxid> {
-        let own = service.entry(self.id).filter(|entry| entry.owner == self.lease.session)?;
+        let own = service.entry(self.id).filter(|entry| entry.owner == self.caller.session)?;
         self.registration.is_none_or(|zxid| zxid == own.registered).then_some(own.registered)
     }
 
     /// Returns how many claims one transaction changes. Each takes up to three operations.
     fn batch(&self) -> usize {
-        (self.lease.coordinator().limits().transaction_operations / 4).clamp(1, BATCH_MAX)
+        (self.caller.coordinator().limits().transaction_operations / 4).clamp(1, BATCH_MAX)
     }
 
     async fn map(&self) -> Result<Option<Arc<ShardMap>>, Error> {
-        let Lease { discovery, identities, .. } = self.lease;
+        let CallerSession { discovery, identities, .. } = self.caller;
         discovery.shard_maps().current(discovery.directory(), &self.service, identities).await
     }
 
@@ -270,9 +270,9 @@ impl<'a> ShardTaker<'a> {
         if operations.is_empty() {
             return Ok(false);
         }
-        self.lease
+        self.caller
             .writer()
-            .write(self.lease.identities, session, &Operation::Multi(operations), None)
+            .write(self.caller.identities, session, &Operation::Multi(operations), None)
             .await?;
         Ok(true)
     }

@@ -106,7 +106,7 @@ impl Keeper {
             // Read the drain before moving shards, so that a notice of a drain lists the shards as planned for it.
             let notice = Notice {
                 error: registration.limitation.clone(),
-                adjustments: self.lease().adjustments(&node.path).filter(|_| is_registered),
+                adjustments: self.caller().adjustments(&node.path).filter(|_| is_registered),
                 is_deregistered: !is_registered,
                 ..Notice::default()
             };
@@ -154,14 +154,14 @@ impl Keeper {
     ) -> Result<bool, Error> {
         let stream = self.stream.clone();
         let identities = self.identities.clone();
-        let mut taker = ShardTaker::new(stream.lease(&identities), &node.path, report)?;
+        let mut taker = ShardTaker::new(stream.caller(&identities), &node.path, report)?;
         taker.registration = Some(node.token);
         // The superuser's watch takes nothing from the team's budget.
         let changes = registration
             .changes
             .get_or_insert_with(|| Changes::new(stream.discovery.coordinator(), &[Identity::superuser()]));
         let is_watching = changes.watch(&taker.service.path()).and(changes.check_complete()).is_ok();
-        let step = match self.lease().restore_delay(stream.ttl) {
+        let step = match self.caller().restore_delay(stream.ttl) {
             Some(_) => Err(Error::new(ErrorKind::Unavailable, RESTORED)),
             // Heartbeats renew a session with a stream, so the step may also take shards.
             None => Box::pin(taker.advance(true)).await,
@@ -218,16 +218,16 @@ impl Keeper {
         service: &ServiceName,
         report: &ShardReport,
     ) -> Option<Error> {
-        let lease = self.lease();
+        let caller = self.caller();
         let mut denial = None;
         grants.retain(|grant| {
             // The client may be serving this shard. If the denial lasts, `post` revokes the claim.
             if self.has_announced(grant) || report.confirmed.contains(&(grant.shard, grant.token)) {
                 return true;
             }
-            let checked = lease
+            let checked = caller
                 .check_readable(&service.shards_path())
-                .and_then(|()| lease.check_may_take(&Queue::Shard(grant.shard).path(service)));
+                .and_then(|()| caller.check_may_take(&Queue::Shard(grant.shard).path(service)));
             checked.map_err(|error| denial = Some(error)).is_ok()
         });
         denial

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Charge, Claim, ClaimState, Intent, Node, Notice, Stream, Subject, Update};
 use crate::locks::contenders::deletion;
-use crate::locks::{Lease, ShardGrant};
+use crate::locks::{CallerSession, ShardGrant};
 use crate::writer::Written;
 
 /// Keeps one claim, from its request to its last notice.
@@ -130,8 +130,8 @@ impl Keeper {
         self.updates.borrow_and_update().clone()
     }
 
-    pub fn lease(&self) -> Lease<'_> {
-        self.stream.lease(&self.identities)
+    pub fn caller(&self) -> CallerSession<'_> {
+        self.stream.caller(&self.identities)
     }
 
     pub fn owns(&self, node: &Node) -> bool {
@@ -222,8 +222,11 @@ impl Keeper {
 }
 
 impl Stream {
-    pub(super) fn lease<'a>(&'a self, identities: &'a [Identity]) -> Lease<'a> {
-        Lease { stream: Some(&self.writer), ..Lease::new(&self.discovery, self.key, identities) }
+    pub(super) fn caller<'a>(&'a self, identities: &'a [Identity]) -> CallerSession<'a> {
+        CallerSession {
+            stream: Some(&self.writer),
+            ..CallerSession::new(&self.discovery, self.key, identities)
+        }
     }
 }
 

@@ -21,7 +21,7 @@ impl Keeper {
             .ok_or_else(|| Error::bad_arguments("path: is not that of a lock's contender"))?;
         // A client that may not read the queue must not learn who is first in it.
         if !self.is_announced {
-            self.lease().check_readable(&contender.lock)?;
+            self.caller().check_readable(&contender.lock)?;
         }
         // A claim that may not wait has had a notice only if it got the lock. It must not end on a resumed stream.
         let may_wait = claim.may_wait || self.is_announced;
@@ -53,13 +53,13 @@ impl Keeper {
 
     /// Returns why the client may no longer wait for the lock or hold it.
     fn denial(&self, contender: &Contender) -> Option<Error> {
-        let lease = self.lease();
-        lease.check_readable(&contender.lock).and_then(|()| lease.check_readable(&contender.path)).err()
+        let caller = self.caller();
+        caller.check_readable(&contender.lock).and_then(|()| caller.check_readable(&contender.path)).err()
     }
 
     async fn enqueue(&mut self, claim: &mut LockClaim) -> Result<(), Error> {
-        self.lease().check_lock_path(&claim.path)?;
-        let created = self.lease().create_contender(None, &claim.path, claim.data.take()).await;
+        self.caller().check_lock_path(&claim.path)?;
+        let created = self.caller().create_contender(None, &claim.path, claim.data.take()).await;
         self.record_creation(created.map_err(|error| match error.kind {
             // Other clients have kept changing the lock's parents. The client would take these kinds to mean that
             // the lock has another holder, or that its contender was deleted.
@@ -87,9 +87,9 @@ impl Keeper {
             let mut departure = None;
             let mut delay: Option<Duration> = None;
             let mut warning: Option<Error> = None;
-            match (predecessor, self.lease().restore_delay(stream.ttl)) {
+            match (predecessor, self.caller().restore_delay(stream.ttl)) {
                 // The contender is first. The client may have lost its right to the lock while it waited.
-                (Ok(None), None) if !may_hold => return self.lease().check_may_take(&contender.lock),
+                (Ok(None), None) if !may_hold => return self.caller().check_may_take(&contender.lock),
                 // A client without the right keeps the lock only if it has certainly held it on the earlier stream.
                 (Ok(None), None) if self.denial(contender).is_none() || self.has_never_waited(contender) => {
                     return Ok(());
