@@ -59,7 +59,7 @@ impl Directory {
         let of_node = directory.aliases.instances.get(&node.to_ascii_lowercase());
         let mut by_id: Vec<_> = of_node.into_iter().flatten().collect();
         by_id.sort_unstable_by_key(|(id, _)| *id);
-        by_id.into_iter().flat_map(|(_, claims)| claims).cloned().collect()
+        by_id.into_iter().flat_map(|(_, instances)| instances).cloned().collect()
     }
 }
 
@@ -75,29 +75,29 @@ impl Aliases {
         let delta = service.since(&old);
         let replaced = delta.removed.iter().chain(delta.put.iter().map(|entry| &entry.instance.id));
         for entry in replaced.filter_map(|id| old.parsed(id)) {
-            self.set_claims(name, entry, false);
+            self.set_indexed(name, entry, false);
         }
         for entry in service.parsed_changes(&delta) {
-            self.set_claims(name, entry, true);
+            self.set_indexed(name, entry, true);
         }
         (old, delta)
     }
 
-    fn set_claims(&mut self, service: &ServiceName, entry: &ParsedEntry, is_claimed: bool) {
+    fn set_indexed(&mut self, service: &ServiceName, entry: &ParsedEntry, is_indexed: bool) {
         let Some(alias) = entry.alias().filter(|_| !entry.is_imported()) else { return };
         let (node, key) = (alias.node.to_ascii_lowercase(), (service, &entry.instance.id));
         let set = |index: &mut Index, id: &str| {
             let (of_node, id) = (index.entry(node.clone()).or_default(), id.to_ascii_lowercase());
-            let mut claims = of_node.remove(&id).unwrap_or_default();
-            claims.retain(|(name, other)| (name, &other.instance.id) != key);
-            if is_claimed {
-                // Nearly every id has one claim.
-                claims.reserve_exact(1);
-                let position = claims.partition_point(|(name, other)| (name, &other.instance.id) < key);
-                claims.insert(position, (service.clone(), entry.clone()));
+            let mut instances = of_node.remove(&id).unwrap_or_default();
+            instances.retain(|(name, other)| (name, &other.instance.id) != key);
+            if is_indexed {
+                // Nearly every id has one instance.
+                instances.reserve_exact(1);
+                let position = instances.partition_point(|(name, other)| (name, &other.instance.id) < key);
+                instances.insert(position, (service.clone(), entry.clone()));
             }
-            if !claims.is_empty() {
-                of_node.insert(id, claims);
+            if !instances.is_empty() {
+                of_node.insert(id, instances);
             } else if of_node.is_empty() {
                 index.remove(&node);
             }

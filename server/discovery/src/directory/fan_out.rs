@@ -83,11 +83,11 @@ mod tests {
 
     #[tokio::test]
     async fn another_task_does_not_wait_for_all_subscribers() {
-        const FOLLOWERS: usize = 1000;
+        const SUBSCRIBERS: usize = 1000;
         let (fan_out, _task) = start();
         let served = Arc::new(AtomicUsize::new(0));
         let mut subscribers = JoinSet::new();
-        for _ in 0..FOLLOWERS {
+        for _ in 0..SUBSCRIBERS {
             let fan_out = fan_out.clone();
             let served = served.clone();
             subscribers.spawn(async move {
@@ -98,9 +98,9 @@ mod tests {
         subscribers.join_next().await;
         let counter = served.clone();
         let served_earlier = tokio::spawn(async move { counter.load(Ordering::Relaxed) });
-        assert!(served_earlier.await.expect("the task returns") < FOLLOWERS / 2);
+        assert!(served_earlier.await.expect("the task returns") < SUBSCRIBERS / 2);
         subscribers.join_all().await;
-        assert_eq!(served.load(Ordering::Relaxed), FOLLOWERS);
+        assert_eq!(served.load(Ordering::Relaxed), SUBSCRIBERS);
     }
 
     #[tokio::test(start_paused = true)]

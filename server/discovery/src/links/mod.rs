@@ -197,9 +197,9 @@ impl Links {
                 running.retain(|_, (link, _)| links.iter().any(|(known, _)| known == link));
                 for (link, status) in &links {
                     if !running.contains_key(&link.name) {
-                        let follower =
+                        let import =
                             ImportTask::new(self.clone(), connector.clone(), link.clone(), status.clone());
-                        let task = TaskGuard::spawn("link", follower.run());
+                        let task = TaskGuard::spawn("link", import.run());
                         running.insert(link.name.clone(), (link.clone(), task));
                     }
                 }

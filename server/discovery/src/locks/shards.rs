@@ -95,13 +95,13 @@ impl<'a> ShardTaker<'a> {
             .current(discovery.directory(), &self.service, &[Identity::superuser()])
             .await?;
         let mut grants = Vec::new();
-        for (queue, (claim, stage)) in map.iter().flat_map(|map| self.claims(map)) {
+        for (queue, (contender, stage)) in map.iter().flat_map(|map| self.own_contenders(map)) {
             if let Queue::Shard(shard) = queue
                 && stage != Stage::Queued
             {
                 // A release that is not committed yet stays listed, so that the caller repeats it.
                 let is_revoked = matches!(stage, Stage::Revoked | Stage::Ended);
-                grants.push(ShardGrant { shard, token: claim.token, is_revoked });
+                grants.push(ShardGrant { shard, token: contender.token, is_revoked });
             }
         }
         Ok(grants)
@@ -117,7 +117,7 @@ impl<'a> ShardTaker<'a> {
         if !events.iter().all(is_unrelated) {
             return Ok(true);
         }
-        // Unlike the ring, even placement depends on all claims.
+        // Unlike the ring, even placement depends on all contenders.
         Ok(planned.placement() == ShardPlacement::Even
             && self.map().await?.is_none_or(|map| map.proposed_for(self.id) != planned.proposed_for(self.id)))
     }
@@ -137,7 +137,7 @@ impl<'a> ShardTaker<'a> {
         if plan.claim.contains(&Queue::Participants) {
             check_placement(&self.service, &map.service().policy(), self.report.placement)?;
         }
-        // This is a transaction of its own, so that a quota that blocks claims does not block releases.
+        // This is a transaction of its own, so that a quota that blocks new contenders does not block releases.
         let has_given_up = self.write(None, self.give_up(&map, &plan)).await?;
         // Attaching would renew a lease that has an overdue revocation.
         if !is_renewed {
@@ -146,36 +146,36 @@ impl<'a> ShardTaker<'a> {
         let has_taken = if plan.claim.is_empty() {
             self.write(None, participant.transaction(&map, &plan)).await?
         } else {
-            self.claim().await?
+            self.join_queues().await?
         };
         self.planned = Some(map);
         Ok(has_given_up || has_taken)
     }
 
-    /// Returns the transaction that deletes the released and withdrawn claims, and marks the revoked ones.
+    /// Returns the transaction that deletes the released and withdrawn contenders, and marks the revoked ones.
     fn give_up(&self, map: &ShardMap, plan: &Plan) -> Vec<MultiOperation> {
-        let claims = self.claims(map);
+        let contenders = self.own_contenders(map);
         // Revoke no more shards until the revoked ones are released, so that each batch has the whole timeout.
-        let may_revoke = claims.values().all(|(_, stage)| *stage != Stage::Revoked);
-        let changes = claims.into_iter().filter_map(|(queue, (claim, stage))| {
-            let path = || claim.path(&self.service, queue);
+        let may_revoke = contenders.values().all(|(_, stage)| *stage != Stage::Revoked);
+        let changes = contenders.into_iter().filter_map(|(queue, (contender, stage))| {
+            let path = || contender.path(&self.service, queue);
             let is_withdrawn = plan.withdraw.binary_search(&queue).is_ok();
             match queue {
                 Queue::Shard(_) if is_withdrawn => {
                     // Withdraw only while the holder exists. Once it is gone, another call may have granted the shard.
                     let holder = map.table().claims(queue).next()?;
                     let mut operations = vec![exists(holder.path(&self.service, queue), holder.token)];
-                    operations.extend(deletion(path(), claim.token));
+                    operations.extend(deletion(path(), contender.token));
                     Some(operations)
                 }
-                _ if is_withdrawn || stage == Stage::Ended => Some(deletion(path(), claim.token).into()),
+                _ if is_withdrawn || stage == Stage::Ended => Some(deletion(path(), contender.token).into()),
                 Queue::Shard(shard) if may_revoke && plan.revoke.binary_search(&shard).is_ok() => {
                     let mark = MultiOperation::SetData {
                         path: path(),
                         data: Some(self.id.to_owned().into()),
                         version: ANY_VERSION,
                     };
-                    Some(vec![exists(path(), claim.token), mark])
+                    Some(vec![exists(path(), contender.token), mark])
                 }
                 _ => None,
             }
@@ -183,7 +183,7 @@ impl<'a> ShardTaker<'a> {
         changes.take(self.batch()).flatten().collect()
     }
 
-    async fn claim(&self) -> Result<bool, Error> {
+    async fn join_queues(&self) -> Result<bool, Error> {
         let discovery = self.caller.discovery;
         // Plan again after attaching, which fences earlier calls, so that no queue is joined twice.
         let mut attached = match self.caller.stream {
@@ -211,39 +211,46 @@ impl<'a> ShardTaker<'a> {
     }
 
     fn participant(&self, map: &ShardMap) -> Participant<'a> {
-        let claims =
-            self.claims(map).into_iter().map(|(queue, (claim, stage))| (queue, (claim.token, stage)));
+        let contenders = self
+            .own_contenders(map)
+            .into_iter()
+            .map(|(queue, (contender, stage))| (queue, (contender.token, stage)));
         Participant {
             id: self.id,
             session: self.caller.session,
             earlier_sessions: &[],
             registered: self.registered(map.service()),
             placement: self.report.placement,
-            claims: claims.collect(),
+            claims: contenders.collect(),
             pacing: Pacing::All,
             revocation_timeout: self.report.revocation_timeout,
         }
     }
 
-    fn claims<'m>(&self, map: &'m ShardMap) -> BTreeMap<Queue, (&'m Claim, Stage)> {
-        let mut claims = BTreeMap::new();
+    fn own_contenders<'m>(&self, map: &'m ShardMap) -> BTreeMap<Queue, (&'m Claim, Stage)> {
+        let mut contenders = BTreeMap::new();
         for &queue in map.queues_of(self.id) {
-            let is_own =
-                |(_, claim): &(usize, &Claim)| claim.session == self.caller.session && *claim.id == *self.id;
-            let Some((place, claim)) = map.table().claims(queue).enumerate().find(is_own) else { continue };
+            let is_own = |(_, contender): &(usize, &Claim)| {
+                contender.session == self.caller.session && *contender.id == *self.id
+            };
+            let Some((position, contender)) = map.table().claims(queue).enumerate().find(is_own) else {
+                continue;
+            };
             let stage = match queue {
-                Queue::Shard(_) if place > 0 => Stage::Queued,
-                Queue::Shard(shard) if self.report.released.contains(&(shard, claim.token)) => Stage::Ended,
-                Queue::Shard(_) if claim.revoked.is_some() => Stage::Revoked,
-                Queue::Shard(shard) if self.report.confirmed.contains(&(shard, claim.token)) => {
+                Queue::Shard(_) if position > 0 => Stage::Queued,
+                Queue::Shard(shard) if self.report.released.contains(&(shard, contender.token)) => {
+                    Stage::Ended
+                }
+                Queue::Shard(_) if contender.revoked.is_some() => Stage::Revoked,
+                Queue::Shard(shard) if self.report.confirmed.contains(&(shard, contender.token)) => {
                     Stage::Serving
                 }
                 Queue::Shard(_) => Stage::Loading,
                 _ => Stage::Queued,
             };
-            claims.insert(queue, (claim, stage));
+            contenders.insert(queue, (contender, stage));
         }
-        claims
+        contenders
     }
 
     fn registered(&self, service: &Service) -> Option<Zxid> {
@@ -251,7 +258,7 @@ impl<'a> ShardTaker<'a> {
         self.registration.is_none_or(|zxid| zxid == own.registered).then_some(own.registered)
     }
 
-    /// Returns how many claims one transaction changes. Each takes up to three operations.
+    /// Returns how many contenders one transaction changes. Each takes up to three operations.
     fn batch(&self) -> usize {
         (self.caller.coordinator().limits().transaction_operations / 4).clamp(1, BATCH_MAX)
     }

@@ -142,11 +142,11 @@ impl View {
         let address = instance.socket_address(&self.policy.port)?;
         let mut endpoint = WeightedAddr { addr: Some(address.into()), weight, ..WeightedAddr::default() };
         let Some(identity) = self.service.identity() else { return Some((address, endpoint)) };
-        let claimed = instance.metadata.get(IDENTITY_KEY).map(String::as_str);
+        let declared = instance.metadata.get(IDENTITY_KEY).map(String::as_str);
         let name = identity
             .names()
             .iter()
-            .find(|name| Some(name.as_str()) == claimed)
+            .find(|name| Some(name.as_str()) == declared)
             .or(identity.names().first())?;
         let strategy = match name.is_spiffe_id() {
             true => Strategy::UriLikeIdentity(UriLikeIdentity { uri: name.as_str().into() }),

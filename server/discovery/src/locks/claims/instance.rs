@@ -26,19 +26,19 @@ struct Registration {
     marker: String,
     /// Why some clients cannot use the instance.
     limitation: Option<Error>,
-    turns: Arc<Semaphore>,
+    shard_permits: Arc<Semaphore>,
     /// Set once the shards of this id and session belong to this claim.
-    turn: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     /// The watch on a sharded service.
     changes: Option<Changes>,
 }
 
 impl Registration {
-    fn has_turn(&mut self) -> bool {
-        if self.turn.is_none() {
-            self.turn = self.turns.clone().try_acquire_owned().ok();
+    fn try_acquire_permit(&mut self) -> bool {
+        if self.permit.is_none() {
+            self.permit = self.shard_permits.clone().try_acquire_owned().ok();
         }
-        self.turn.is_some()
+        self.permit.is_some()
     }
 }
 
@@ -51,19 +51,19 @@ impl Keeper {
             id: claim.instance.id.clone(),
             marker: claimed_marker_path(&claim.service, self.stream.key.0, &claim.instance),
             limitation: None,
-            turns: self.stream.turns.get_or_create(path, || Semaphore::new(1)),
-            turn: None,
+            shard_permits: self.stream.shard_permits.get_or_create(path, || Semaphore::new(1)),
+            permit: None,
             changes: None,
         };
         let mut outcome = Box::pin(self.register(claim, &mut registration)).await;
         if let Some(node) = self.node.clone() {
             // On a resumed stream, older claims get here first, and so keep the shards that they had.
-            registration.has_turn();
-            outcome = self.follow(&node, &mut registration).await;
+            registration.try_acquire_permit();
+            outcome = self.report_changes(&node, &mut registration).await;
         }
         // Even a claim without a node may have got shards on an earlier stream.
         let mut nodes = self.instance_nodes(&registration);
-        if registration.has_turn() && self.latest().shards.is_some() {
+        if registration.try_acquire_permit() && self.latest().shards.is_some() {
             nodes.extend(self.stream.shard_nodes(&registration.service, &registration.id));
         }
         Box::pin(self.delete(nodes)).await;
@@ -93,7 +93,7 @@ impl Keeper {
     }
 
     /// Reports the instance's changes, until it is removed and holds no shards, or is released.
-    async fn follow(&mut self, node: &Node, registration: &mut Registration) -> Result<(), Error> {
+    async fn report_changes(&mut self, node: &Node, registration: &mut Registration) -> Result<(), Error> {
         loop {
             let update = self.latest();
             match update.intent {
@@ -111,7 +111,7 @@ impl Keeper {
                 ..Notice::default()
             };
             let is_finished = match &update.shards {
-                Some(report) if registration.has_turn() => {
+                Some(report) if registration.try_acquire_permit() => {
                     Box::pin(self.move_shards(node, registration, report, notice, changed)).await?
                 }
                 // The instance is removed, and has no shards to give up.
@@ -119,14 +119,14 @@ impl Keeper {
                 // The instance takes no shards, or its predecessor in this session still manages them.
                 shards => {
                     self.post(notice);
-                    let turn = OptionFuture::from(
-                        shards.as_ref().map(|_| registration.turns.clone().acquire_owned()),
+                    let permit = OptionFuture::from(
+                        shards.as_ref().map(|_| registration.shard_permits.clone().acquire_owned()),
                     );
                     let event = async {
                         tokio::select! {
                             biased;
                             () = changed => {}
-                            Some(turn) = turn => registration.turn = turn.ok(),
+                            Some(permit) = permit => registration.permit = permit.ok(),
                         }
                     };
                     self.wait(event, None).await;

@@ -77,7 +77,7 @@ struct Stream {
     starting_bytes: Arc<Semaphore>,
     /// By an instance's path, the permit to manage its shards. Their nodes name only the session and the instance's id,
     /// so a replaced instance must give up its shards before its successor in the same session takes any.
-    turns: WeakTable<String, Semaphore>,
+    shard_permits: WeakTable<String, Semaphore>,
     table: Mutex<Table>,
     has_notices: Notify,
     notices_taken: Notify,
@@ -118,7 +118,7 @@ impl Claims {
             ttl: Duration::from_millis(connection.attachment.timeout_ms.into()),
             outbox: connection.closer.clone(),
             starting_bytes: Arc::new(Semaphore::new(STARTING_BYTES_MAX)),
-            turns: WeakTable::default(),
+            shard_permits: WeakTable::default(),
             table: Mutex::new(Table {
                 notice_share: connection.closer.backlog().share(0),
                 ..Table::default()
