@@ -37,7 +37,7 @@ impl ServiceFollower {
     /// It is `false` even for the owner:
     /// - while the key's previous owner is draining;
     /// - if this client registered `id`, and another process has replaced that registration;
-    /// - once this follower's session may be about to expire, also immediately after a pause of the process.
+    /// - once this subscriber's session may be about to expire, also immediately after a pause of the process.
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
         self.changes.borrow().is_none() && self.view.load().may_own(id, key.as_ref())
     }

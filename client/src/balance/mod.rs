@@ -206,11 +206,11 @@ impl Builder {
         let denial = Arc::new(ArcSwapOption::empty());
         let subscription =
             Subscription { client: self.client, service: self.service, denial: denial.clone() };
-        let follower = subscription.follow().await?;
+        let subscriber = subscription.follow().await?;
         let changed = Arc::new(Notify::new());
         let freed = Arc::new(Notify::new());
         let mut targets = Targets::new(connections, changed.clone(), freed.clone());
-        let view = follower.view.load_full();
+        let view = subscriber.view.load_full();
         let first =
             Arc::new(targets.select(&view.service, view.shards.as_ref(), &self.locale, self.picker.as_ref()));
         let current = Arc::new(ArcSwap::new(first));
@@ -218,7 +218,7 @@ impl Builder {
         let (sender, ready) = watch::channel(Followed { view, is_followed: true });
         let updater = SelectionTask {
             subscription,
-            follower,
+            subscriber,
             targets,
             locale: self.locale,
             picker: self.picker,
@@ -319,7 +319,7 @@ impl Subscription {
                 Ok(client) => {
                     self.client = client;
                     match self.follow_again().await {
-                        Ok(follower) => return Some((self, follower)),
+                        Ok(subscriber) => return Some((self, subscriber)),
                         Err(error) => error,
                     }
                 }
@@ -341,7 +341,7 @@ type Rewatch = BoxFuture<'static, Option<(Subscription, ServiceFollower)>>;
 /// The background task that watches a service and keeps the channel's set of eligible instances up to date.
 struct SelectionTask {
     subscription: Subscription,
-    follower: ServiceFollower,
+    subscriber: ServiceFollower,
     targets: Targets,
     locale: selection::Locale,
     picker: Option<Arc<dyn Picker>>,
@@ -359,21 +359,21 @@ impl SelectionTask {
             let wake = self.targets.next_change();
             tokio::select! {
                 // After the session ends, the last known instances stay in use until the watch is restored.
-                changed = self.follower.changed(), if is_followed => if let Err(error) = changed {
+                changed = self.subscriber.changed(), if is_followed => if let Err(error) = changed {
                     tracing::info!(service = self.subscription.service, %error, "the service watch ended; restarting it");
                     is_followed = false;
                     rewatch = Some(Box::pin(self.subscription.clone().rewatch()));
                 },
                 Some(renewed) = OptionFuture::from(rewatch.as_mut()) => {
                     rewatch = None;
-                    if let Some((subscription, follower)) = renewed {
-                        (self.subscription, self.follower, is_followed) = (subscription, follower, true);
+                    if let Some((subscription, subscriber)) = renewed {
+                        (self.subscription, self.subscriber, is_followed) = (subscription, subscriber, true);
                     }
                 }
                 () = self.changed.notified() => {}
                 Some(()) = OptionFuture::from(wake.map(tokio::time::sleep_until)) => {}
             }
-            let view = self.follower.view.load_full();
+            let view = self.subscriber.view.load_full();
             let selection =
                 self.targets.select(&view.service, view.shards.as_ref(), &self.locale, self.picker.as_ref());
             self.current.store(Arc::new(selection));

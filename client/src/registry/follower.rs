@@ -42,7 +42,7 @@ pub struct ServiceFollower {
     _task: OwnedTask,
 }
 
-/// What a follower knows of a service after one transaction.
+/// What a subscriber knows of a service after one transaction.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) service: Arc<Service>,

@@ -1,11 +1,11 @@
 //! A copy of a subtree in memory, kept up to date by one recursive watch.
 //!
-//! The cache only shows states that the subtree has had: [`follower`] collects changes until they add up to whole
+//! The cache only shows states that the subtree has had: [`updater`] collects changes until they add up to whole
 //! transactions, and [`contents`] applies them in one step. [`reads`] keeps each response below the size limit.
 
 mod contents;
-mod follower;
 mod reads;
+mod updater;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::failover::Backoff;
 use crate::session::SessionState;
 use crate::sync::OwnedTask;
 use contents::Contents;
-use follower::Follower;
+use updater::Updater;
 
 /// A node in the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,10 +104,10 @@ impl TreeCache {
 
     async fn open(client: &Client, path: String, on_expiry: OnExpiry) -> Result<TreeCache> {
         let (sender, contents) = watch::channel(Contents::default());
-        let follower = Follower::start(client, &path, &sender).await?;
+        let updater = Updater::start(client, &path, &sender).await?;
         let client = client.clone();
         let task = tokio::spawn(async move {
-            let error = maintain(follower, client, &path, &sender, on_expiry).await;
+            let error = maintain(updater, client, &path, &sender, on_expiry).await;
             sender.send_modify(|contents| contents.error = Some(error));
         });
         Ok(TreeCache { contents, _task: OwnedTask(task) })
@@ -194,15 +194,15 @@ impl TreeCache {
     }
 }
 
-/// Runs `follower`, and a new one after each transient failure. Returns the error that stops the cache.
+/// Runs `updater`, and a new one after each transient failure. Returns the error that stops the cache.
 async fn maintain(
-    follower: Follower,
+    updater: Updater,
     mut client: Client,
     path: &str,
     contents: &watch::Sender<Contents>,
     on_expiry: OnExpiry,
 ) -> Error {
-    let (mut error, mut backoff) = (follower.run().await, Backoff::default());
+    let (mut error, mut backoff) = (updater.run().await, Backoff::default());
     let mut reported = None;
     loop {
         let may_continue = match on_expiry {
@@ -224,14 +224,14 @@ async fn maintain(
             if on_expiry == OnExpiry::Reload {
                 client = client.ensure_session().await?;
             }
-            Follower::start(&client, path, contents).await
+            Updater::start(&client, path, contents).await
         };
         error = match restart.await {
-            Ok(follower) => {
+            Ok(updater) => {
                 backoff.reset();
                 reported = None;
                 contents.send_if_modified(|contents| contents.error.take().is_some());
-                follower.run().await
+                updater.run().await
             }
             Err(error) => error,
         };

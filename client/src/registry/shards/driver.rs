@@ -100,12 +100,12 @@ impl<'a> Driver<'a> {
 
     /// Runs until the session ends, or until the instance has stopped taking shards and has deleted its claims.
     /// Returns the error that caused this, if any.
-    pub(super) async fn run(mut self, mut follower: ServiceFollower) -> Option<Error> {
+    pub(super) async fn run(mut self, mut subscriber: ServiceFollower) -> Option<Error> {
         let client = &self.writer.registry.client;
         let mut deadline = client.deadline();
-        self.deleting.push(self.writer.delete_abandoned(follower.view.load_full()).boxed());
+        self.deleting.push(self.writer.delete_abandoned(subscriber.view.load_full()).boxed());
         loop {
-            let view = follower.view.load_full();
+            let view = subscriber.view.load_full();
             self.holdings.view.store(view.clone());
             if self.error.is_none() && view.shards.is_some() {
                 self.error = self.writer.check_count(view.table.count()).err();
@@ -127,7 +127,7 @@ impl<'a> Driver<'a> {
                     self.end_leases(&view, Instant::now());
                     return self.error;
                 }
-                changed = follower.changed(), if self.error.is_none() => self.error = changed.err(),
+                changed = subscriber.changed(), if self.error.is_none() => self.error = changed.err(),
                 Some(written) = self.writing.next() => self.record(written),
                 Some(nodes) = self.deleting.next() => for node in nodes {
                     if self.claims.get(&node.queue).is_some_and(|own| own.node.token == node.token) {

@@ -272,17 +272,17 @@ async fn start(
     let runtime = registry.client.handle.runtime.clone();
     let mut writer =
         Writer { registry, service, id, registered, count, options, earlier_sessions: Vec::new() };
-    let follower = writer.prepare().await?;
-    let holdings = Arc::new(Holdings::new(count, options.confirms_explicitly, follower.view.load_full()));
+    let subscriber = writer.prepare().await?;
+    let holdings = Arc::new(Holdings::new(count, options.confirms_explicitly, subscriber.view.load_full()));
     let shards = Shards { count, holdings: holdings.clone() };
     // The task ends after `shards` is dropped, once its claims are deleted or the session has ended.
     runtime.spawn(async move {
-        let mut prepared = Ok(follower);
+        let mut prepared = Ok(subscriber);
         let error = loop {
             let error = match prepared {
-                Ok(follower) => {
+                Ok(subscriber) => {
                     holdings.outage.store(None);
-                    Driver::new(&writer, &holdings).run(follower).await
+                    Driver::new(&writer, &holdings).run(subscriber).await
                 }
                 Err(error) => Some(error),
             };

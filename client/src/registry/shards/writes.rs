@@ -50,13 +50,13 @@ impl Writer {
         self.declare().await?;
         // A restore drops all locks, while their holders may still trust their sessions.
         tokio::time::sleep(self.registry.restore_grace().await?.min(client.session_timeout())).await;
-        let follower = ServiceFollower::start(client.clone(), self.service.clone()).await?;
+        let subscriber = ServiceFollower::start(client.clone(), self.service.clone()).await?;
         // A running instance falls back on the ring if the policy was changed during an outage.
         if self.earlier_sessions.is_empty() {
-            check_placement(&self.service, &follower.current().policy(), self.options.placement)
+            check_placement(&self.service, &subscriber.current().policy(), self.options.placement)
                 .map_err(|error| self.registry.rejected(error))?;
         }
-        Ok(follower)
+        Ok(subscriber)
     }
 
     pub(super) fn check_count(&self, stored: Option<NonZeroU32>) -> Result<()> {

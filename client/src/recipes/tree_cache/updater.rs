@@ -24,7 +24,7 @@ use crate::watch::{NodeEvent, Watch, WatchEvent};
 /// With more events than this waiting, the watch pauses, and the cluster replays the rest.
 const EVENTS_MAX: usize = 16_384;
 
-pub(super) struct Follower {
+pub(super) struct Updater {
     client: Client,
     path: String,
     watch: Watch,
@@ -47,10 +47,10 @@ struct Batch {
     large: BTreeMap<String, Stat>,
 }
 
-impl Follower {
+impl Updater {
     /// Loads the subtree, and returns once it has replaced `contents`.
-    pub async fn start(client: &Client, path: &str, contents: &watch::Sender<Contents>) -> Result<Follower> {
-        let mut follower = Follower {
+    pub async fn start(client: &Client, path: &str, contents: &watch::Sender<Contents>) -> Result<Updater> {
+        let mut updater = Updater {
             client: client.clone(),
             path: path.into(),
             watch: client.watch(path).recursive().with_value().capacity(EVENTS_MAX).await?,
@@ -58,11 +58,11 @@ impl Follower {
             batch: None,
             fetched: reads::Fetched::new(),
         };
-        follower.load().await?;
+        updater.load().await?;
         while contents.borrow().session.is_none() {
-            follower.step().await?;
+            updater.step().await?;
         }
-        Ok(follower)
+        Ok(updater)
     }
 
     /// Publishes changes until a request or the watch fails.
@@ -142,7 +142,7 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for Updater {
     fn drop(&mut self) {
         self.mark_stale();
     }
