@@ -22,7 +22,7 @@ type Client struct {
 	config  Config
 	root    chroot
 	conn    *transport.Connection
-	session *session.Keeper
+	session *session.Driver
 	faults  *failure.Log
 	// subscribing is a semaphore for the watches that are being added.
 	subscribing chan struct{}

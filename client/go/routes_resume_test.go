@@ -60,8 +60,8 @@ type stalledLink struct {
 	methods chan string
 }
 
-// connectFollower returns a client that follows a service, and whose next connection waits until the test allows it.
-func (f *fixture) connectFollower() (*quorate.Client, *stalledLink) {
+// connectSubscriber returns a client that follows a service, and whose next connection waits until the test allows it.
+func (f *fixture) connectSubscriber() (*quorate.Client, *stalledLink) {
 	link := &stalledLink{make(chan struct{}, 1), make(chan net.Conn, 16), make(chan string, 64)}
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		select {
@@ -94,7 +94,7 @@ func (f *fixture) connectFollower() (*quorate.Client, *stalledLink) {
 
 func TestRoutesResumeBeforeWhatIsUnused(t *testing.T) {
 	f := setUp(t)
-	client, link := f.connectFollower()
+	client, link := f.connectSubscriber()
 	receive(f, link.conns).Close()
 	f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
 	// This gives the other streams time to begin too early.
@@ -111,7 +111,7 @@ func TestASessionInUseResumesAtOnce(t *testing.T) {
 	for _, use := range []string{"earlier write", "lock", "new call"} {
 		t.Run(use, func(t *testing.T) {
 			f := setUp(t)
-			client, link := f.connectFollower()
+			client, link := f.connectSubscriber()
 			path := "/" + f.name + "/node"
 			switch use {
 			case "earlier write":

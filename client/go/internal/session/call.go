@@ -42,8 +42,8 @@ type Call struct {
 	Reply *sessionpb.Reply
 	Err   error
 
-	// place is set while the call is in a queue.
-	place       *list.Element
+	// queued is set while the call is in a queue.
+	queued      *list.Element
 	isAbandoned bool
 }
 

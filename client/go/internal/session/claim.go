@@ -13,8 +13,8 @@ import (
 // Claim is a lock, an ephemeral node or a registration that the member keeps for the session. It lasts until it is
 // released, the member ends it, or the session expires. It is safe for concurrent use.
 type Claim struct {
-	keeper *Keeper
-	// The keeper's mutex guards the rest.
+	driver *Driver
+	// The driver's mutex guards the rest.
 	entry   claimEntry
 	changed async.Broadcast
 	// held is set by Hold, and ends as soon as the claim is revoked or has ended.
@@ -37,8 +37,8 @@ type ClaimState struct {
 func (s ClaimState) IsOver() bool { return s.Notice.GetState() >= sessionpb.Notice_STATE_REVOKED }
 
 // Claim asks the member for the subject of request. The caller must release the result.
-func (k *Keeper) Claim(request *sessionpb.Claim) (*Claim, error) {
-	c := &Claim{keeper: k}
+func (d *Driver) Claim(request *sessionpb.Claim) (*Claim, error) {
+	c := &Claim{driver: d}
 	c.entry.onChange = c.notify
 	return c, c.Update(request)
 }
@@ -60,10 +60,10 @@ func (c *Claim) Release() { c.raiseIntent(sessionpb.Claim_INTENT_RELEASE) }
 
 // State returns the claim's current state.
 func (c *Claim) State() ClaimState {
-	c.keeper.mu.Lock()
-	defer c.keeper.mu.Unlock()
+	c.driver.mu.Lock()
+	defer c.driver.mu.Unlock()
 	return ClaimState{
-		Notice: c.entry.notice, Period: c.keeper.period, ResumedFrom: c.keeper.machine.resumedFrom, Changed: c.changed.Next(),
+		Notice: c.entry.notice, Period: c.driver.period, ResumedFrom: c.driver.machine.resumedFrom, Changed: c.changed.Next(),
 	}
 }
 
@@ -74,7 +74,7 @@ func (c *Claim) Acquire(ctx context.Context) (ClaimState, error) {
 		state := c.State()
 		var err error
 		switch {
-		case c.keeper.open.Err() != nil:
+		case c.driver.open.Err() != nil:
 			err = failure.ErrClosed
 		case state.IsOver():
 			err = failure.FromDetail(state.Notice.Error)
@@ -88,7 +88,7 @@ func (c *Claim) Acquire(ctx context.Context) (ClaimState, error) {
 			select {
 			case <-state.Changed:
 				continue
-			case <-c.keeper.open.Done():
+			case <-c.driver.open.Done():
 				continue
 			case <-ctx.Done():
 				err = ctx.Err()
@@ -105,11 +105,11 @@ func (c *Claim) Hold(period *Validity) *HeldContext {
 	held := period.NewHeldContext()
 	context.AfterFunc(held.Context, func() {
 		if context.Cause(held.Context) == failure.ErrLost {
-			time.AfterFunc(c.keeper.StopMargin(), c.Release)
+			time.AfterFunc(c.driver.StopMargin(), c.Release)
 		}
 	})
-	c.keeper.mu.Lock()
-	defer c.keeper.mu.Unlock()
+	c.driver.mu.Lock()
+	defer c.driver.mu.Unlock()
 	c.held = held
 	c.notify()
 	return held
@@ -118,21 +118,21 @@ func (c *Claim) Hold(period *Validity) *HeldContext {
 // AwaitEnd waits for at most a TTL until the claim's nodes are gone. Once the client is closing, that is when its
 // session has ended.
 func (c *Claim) AwaitEnd() error {
-	k := c.keeper
-	timeout := time.NewTimer(k.TTL())
+	d := c.driver
+	timeout := time.NewTimer(d.TTL())
 	defer timeout.Stop()
 	for {
 		state := c.State()
 		hasExpired := state.Notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_SESSION_EXPIRED
-		if state.Notice.GetState() == sessionpb.Notice_STATE_ENDED && (!hasExpired || k.open.Err() == nil) {
+		if state.Notice.GetState() == sessionpb.Notice_STATE_ENDED && (!hasExpired || d.open.Err() == nil) {
 			return nil
 		}
 		select {
 		case <-state.Changed:
-		case <-k.closed:
-			return k.closeErr
+		case <-d.closed:
+			return d.closeErr
 		case <-timeout.C:
-			return failure.After(context.DeadlineExceeded, k.Outage())
+			return failure.After(context.DeadlineExceeded, d.Outage())
 		}
 	}
 }
@@ -142,23 +142,23 @@ func (c *Claim) raiseIntent(intent sessionpb.Claim_Intent) {
 }
 
 func (c *Claim) change(edit func()) {
-	c.keeper.update(func() {
+	c.driver.update(func() {
 		// The end of a closing client's session releases everything at once.
-		if c.keeper.open.Err() == nil {
+		if c.driver.open.Err() == nil {
 			edit()
-			c.keeper.machine.claims.submit(&c.entry)
+			c.driver.machine.claims.submit(&c.entry)
 		}
 	})
 }
 
-// notify runs under the keeper's mutex.
+// notify runs under the driver's mutex.
 func (c *Claim) notify() {
 	notice := c.entry.notice
 	if c.held != nil && (ClaimState{Notice: notice}).IsOver() {
 		c.held.End(failure.ErrLost)
 	}
 	if warning := notice.GetError(); warning != nil && !c.entry.hasEnded() {
-		c.keeper.faults.Report("a warning for "+notice.Path, failure.FromDetail(warning))
+		c.driver.faults.Report("a warning for "+notice.Path, failure.FromDetail(warning))
 	}
 	c.changed.Notify()
 }

@@ -28,8 +28,8 @@ type claimEntry struct {
 	isResent bool
 	// deniedSince is when the claim was first sent during its current denial.
 	deniedSince time.Time
-	// place is set while the claim waits to be sent.
-	place *list.Element
+	// queued is set while the claim waits to be sent.
+	queued *list.Element
 }
 
 func (c *claimEntry) hasEnded() bool { return c.notice.GetState() == sessionpb.Notice_STATE_ENDED }
@@ -41,9 +41,9 @@ func (c *claimEntry) isDenied() bool {
 // claimTable has the claims that have not ended. Each belongs to a handle or a waiting caller, or is being released.
 type claimTable struct {
 	sent map[uint64]*claimEntry
-	// unanswered has the xids of the claims for which this stream owes a notice.
-	unanswered map[uint64]bool
-	queue      list.List
+	// awaitingNotice has the xids of the claims for which this stream owes a notice.
+	awaitingNotice map[uint64]bool
+	queue          list.List
 }
 
 // submit queues a claim that is new or has changed.
@@ -52,8 +52,8 @@ func (t *claimTable) submit(claim *claimEntry) {
 	case claim.hasEnded():
 	case claim.xid == 0 && claim.intent != sessionpb.Claim_INTENT_HOLD:
 		t.end(claim, nil)
-	case claim.place == nil:
-		claim.place = t.queue.PushBack(claim)
+	case claim.queued == nil:
+		claim.queued = t.queue.PushBack(claim)
 	}
 }
 
@@ -66,7 +66,7 @@ func (t *claimTable) resend() {
 			if claim := t.sent[xid]; (claim.notice != nil) == hasNotice {
 				t.dequeue(claim)
 				claim.isResent = true
-				claim.place = t.queue.PushFront(claim)
+				claim.queued = t.queue.PushFront(claim)
 			}
 		}
 	}
@@ -82,7 +82,7 @@ func (t *claimTable) take(nextXid func() uint64, now time.Time, ttl time.Duratio
 			t.sent[claim.xid] = claim
 		}
 		if claim.notice == nil || claim.intent == sessionpb.Claim_INTENT_RELEASE {
-			t.unanswered[claim.xid] = true
+			t.awaitingNotice[claim.xid] = true
 		}
 		if claim.isDenied() && claim.deniedSince.IsZero() {
 			claim.deniedSince = now
@@ -125,7 +125,7 @@ func (t *claimTable) receive(claim *claimEntry, notice *sessionpb.Notice) {
 	if !claim.isDenied() {
 		claim.deniedSince = time.Time{}
 	}
-	delete(t.unanswered, claim.xid)
+	delete(t.awaitingNotice, claim.xid)
 	if claim.hasEnded() {
 		t.dequeue(claim)
 		delete(t.sent, claim.xid)
@@ -146,8 +146,8 @@ func (t *claimTable) expire() {
 }
 
 func (t *claimTable) dequeue(claim *claimEntry) {
-	if claim.place != nil {
-		t.queue.Remove(claim.place)
-		claim.place = nil
+	if claim.queued != nil {
+		t.queue.Remove(claim.queued)
+		claim.queued = nil
 	}
 }

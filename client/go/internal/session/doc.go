@@ -1,6 +1,6 @@
 // Package session keeps a client's session, by the rules in docs/reference/session-protocol.md.
 //
-// The [Machine] has all of the protocol's state, and performs no I/O. The [Keeper] guards it with one mutex, and connects
+// The [Machine] has all of the protocol's state, and performs no I/O. The [Driver] guards it with one mutex, and connects
 // it to one stream after another. Its goroutines run no code of the application and never wait for any: they close
 // channels, end contexts, and fill each [Watch]'s buffer.
 //

@@ -49,8 +49,8 @@ type Machine struct {
 
 	// queues is indexed by Kind. Each queued call has a waiting goroutine or an ended watch, which bounds them.
 	queues [Barrier + 1]list.List
-	// turn is the Kind of the last call that was sent.
-	turn             Kind
+	// lastKind is the Kind of the last call that was sent.
+	lastKind         Kind
 	barriersInFlight int
 	// writes has the numbers from acknowledged + 1.
 	writes        []*Call
@@ -71,7 +71,7 @@ type watchState struct {
 // NewMachine returns a machine without a session.
 func NewMachine() *Machine {
 	return &Machine{
-		claims:  claimTable{sent: map[uint64]*claimEntry{}, unanswered: map[uint64]bool{}},
+		claims:  claimTable{sent: map[uint64]*claimEntry{}, awaitingNotice: map[uint64]bool{}},
 		reads:   map[uint64]*Call{},
 		watches: map[uint64]watchState{},
 	}
@@ -82,7 +82,7 @@ func (m *Machine) InFlight() int { return len(m.writes) + len(m.reads) }
 
 // Owed returns the number of replies, notices and acknowledgements that the stream has yet to deliver.
 func (m *Machine) Owed() int {
-	return m.InFlight() + len(m.claims.unanswered) + len(m.heartbeats.unacknowledged)
+	return m.InFlight() + len(m.claims.awaitingNotice) + len(m.heartbeats.unacknowledged)
 }
 
 // Queued returns the number of calls and claims that wait to be sent.
@@ -99,13 +99,13 @@ func (m *Machine) IsUnused() bool {
 // Submit queues a call.
 func (m *Machine) Submit(call *Call) {
 	call.Done = make(chan struct{})
-	call.place = m.queues[call.Kind].PushBack(call)
+	call.queued = m.queues[call.Kind].PushBack(call)
 }
 
 // Abandon makes sure that a call is not sent from now on. One that is in flight still gets its reply.
 func (m *Machine) Abandon(call *Call) {
 	call.isAbandoned = true
-	if call.place != nil {
+	if call.queued != nil {
 		m.dequeue(call)
 		call.finish(nil, ErrInterrupted)
 	}
@@ -153,7 +153,7 @@ func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 		if call.isAbandoned {
 			call.finish(nil, ErrInterrupted)
 		} else {
-			call.place = m.queues[Write].PushFront(call)
+			call.queued = m.queues[Write].PushFront(call)
 		}
 	}
 	m.writes = slices.Delete(m.writes, applied, len(m.writes))
@@ -204,9 +204,9 @@ func (m *Machine) takeRequests(now time.Time) []*sessionpb.Request {
 	// The queues take turns, so that none starves while the window is full.
 	for misses := 0; misses < len(m.queues) && m.bytesInFlight < limit && m.InFlight() < callsInFlightMax; {
 		misses++
-		m.turn = (m.turn + 1) % Kind(len(m.queues))
-		if first := m.queues[m.turn].Front(); first != nil && maySend[m.turn] {
-			taken[m.turn] = append(taken[m.turn], m.send(first.Value.(*Call)))
+		m.lastKind = (m.lastKind + 1) % Kind(len(m.queues))
+		if first := m.queues[m.lastKind].Front(); first != nil && maySend[m.lastKind] {
+			taken[m.lastKind] = append(taken[m.lastKind], m.send(first.Value.(*Call)))
 			misses = 0
 		}
 	}
@@ -334,7 +334,7 @@ func (m *Machine) Detach() {
 	m.heartbeats.unacknowledged = nil
 	clear(m.reads)
 	clear(m.watches)
-	clear(m.claims.unanswered)
+	clear(m.claims.awaitingNotice)
 }
 
 // End records the end of the session. Queued calls and claims wait for the next one.
@@ -363,6 +363,6 @@ func (m *Machine) FailQueued(err error) {
 }
 
 func (m *Machine) dequeue(call *Call) {
-	m.queues[call.Kind].Remove(call.place)
-	call.place = nil
+	m.queues[call.Kind].Remove(call.queued)
+	call.queued = nil
 }

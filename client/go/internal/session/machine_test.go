@@ -249,7 +249,7 @@ func TestReleaseAndHeartbeatOvertakeAFullWindow(t *testing.T) {
 	release.intent = sessionpb.Claim_INTENT_RELEASE
 	w.machine.claims.submit(release)
 	frame := w.machine.NextFrame(w.now.Add(timeout / 3))
-	if frame.Heartbeat == nil || len(frame.Requests) != 1 || release.place != nil {
+	if frame.Heartbeat == nil || len(frame.Requests) != 1 || release.queued != nil {
 		t.Fatal("the second frame does not consist of the heartbeat and the release")
 	}
 }

@@ -23,17 +23,17 @@ type progress struct {
 }
 
 // renewBesideStream keeps the claims while large messages delay the heartbeats, or no stream can be attached.
-func (k *Keeper) renewBesideStream(ctx context.Context) {
+func (d *Driver) renewBesideStream(ctx context.Context) {
 	for ctx.Err() == nil {
-		grace := k.StopMargin()
-		k.mu.Lock()
-		wait := time.Until(k.machine.heartbeats.renewedAt.Add(k.machine.heartbeats.interval() + grace))
-		hasClaims := len(k.machine.claims.sent) > 0
-		lease := k.lease()
-		k.mu.Unlock()
+		grace := d.StopMargin()
+		d.mu.Lock()
+		wait := time.Until(d.machine.heartbeats.renewedAt.Add(d.machine.heartbeats.interval() + grace))
+		hasClaims := len(d.machine.claims.sent) > 0
+		lease := d.lease()
+		d.mu.Unlock()
 		// A client whose credential was revoked must lose its locks.
-		if wait <= 0 && hasClaims && !k.conn.IsRejected() {
-			k.extend(ctx, lease)
+		if wait <= 0 && hasClaims && !d.conn.IsRejected() {
+			d.extend(ctx, lease)
 		}
 		if wait <= 0 {
 			wait = grace
@@ -42,45 +42,45 @@ func (k *Keeper) renewBesideStream(ctx context.Context) {
 	}
 }
 
-func (k *Keeper) extend(ctx context.Context, lease *pb.Lease) {
-	ctx, cancel := context.WithTimeout(ctx, k.TTL()/2)
+func (d *Driver) extend(ctx context.Context, lease *pb.Lease) {
+	ctx, cancel := context.WithTimeout(ctx, d.TTL()/2)
 	defer cancel()
 	sent := time.Now()
-	if _, err := pb.NewLocksClient(k.conn).Extend(ctx, &pb.ExtendRequest{Lease: lease}); err == nil {
-		k.confirm(lease, sent)
+	if _, err := pb.NewLocksClient(d.conn).Extend(ctx, &pb.ExtendRequest{Lease: lease}); err == nil {
+		d.confirm(lease, sent)
 	}
 }
 
 // confirm records a renewal beside the stream.
-func (k *Keeper) confirm(lease *pb.Lease, sent time.Time) {
-	k.update(func() {
-		if k.machine.identity.GetSessionId() == lease.SessionId {
-			k.machine.heartbeats.confirm(sent)
-			k.extendValidity()
+func (d *Driver) confirm(lease *pb.Lease, sent time.Time) {
+	d.update(func() {
+		if d.machine.identity.GetSessionId() == lease.SessionId {
+			d.machine.heartbeats.confirm(sent)
+			d.extendValidity()
 		}
 	})
 }
 
 // seekWhenOverdue looks for a better member whenever the current one stops renewing the session. A health check cannot
 // show that, because a member may take many seconds to notice that it is cut off.
-func (k *Keeper) seekWhenOverdue(ctx context.Context) {
+func (d *Driver) seekWhenOverdue(ctx context.Context) {
 	for ctx.Err() == nil {
-		state, changed := k.conn.Observe()
-		current := k.conn.Current()
+		state, changed := d.conn.Observe()
+		current := d.conn.Current()
 		var due <-chan time.Time
 		// Without a member that accepts the credential, the connection is already looking for one.
 		if state.Connected && current != nil && !current.FoundAt.IsZero() {
-			k.mu.Lock()
-			wait := time.Until(k.machine.heartbeats.seekAt(current.FoundAt))
-			k.mu.Unlock()
+			d.mu.Lock()
+			wait := time.Until(d.machine.heartbeats.seekAt(current.FoundAt))
+			d.mu.Unlock()
 			if wait <= 0 {
 				// If this process was paused, the member first gets the time to acknowledge a heartbeat.
 				async.Sleep(ctx, min(-wait, transport.ResponseDelayMax))
-				k.seek(ctx, current)
+				d.seek(ctx, current)
 				continue
 			}
 			// A new session can bring the time forward.
-			due = time.After(min(wait, k.TTL()/heartbeatsPerTTL))
+			due = time.After(min(wait, d.TTL()/heartbeatsPerTTL))
 		}
 		select {
 		case <-due:
@@ -91,21 +91,21 @@ func (k *Keeper) seekWhenOverdue(ctx context.Context) {
 }
 
 // seek returns once another member has proved that it reaches a quorum, or the current one has caught up.
-func (k *Keeper) seek(ctx context.Context, current *transport.Channel) {
+func (d *Driver) seek(ctx context.Context, current *transport.Channel) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	k.mu.Lock()
-	lease := k.lease()
-	k.onRenewed = func() {
-		if time.Now().Before(k.machine.heartbeats.seekAt(current.FoundAt)) {
+	d.mu.Lock()
+	lease := d.lease()
+	d.onRenewed = func() {
+		if time.Now().Before(d.machine.heartbeats.seekAt(current.FoundAt)) {
 			cancel()
 		}
 	}
-	k.onRenewed()
-	k.mu.Unlock()
+	d.onRenewed()
+	d.mu.Unlock()
 
 	var renewedAt atomic.Pointer[time.Time]
-	prove := func(ctx context.Context, other *transport.Channel) error {
+	verify := func(ctx context.Context, other *transport.Channel) error {
 		if lease == nil {
 			return nil
 		}
@@ -119,27 +119,27 @@ func (k *Keeper) seek(ctx context.Context, current *transport.Channel) {
 		// ErrLost, which a session without nodes gets too, also comes from a quorum.
 		return nil
 	}
-	hasFound := k.conn.Seek(ctx, current, prove, func() bool { return k.isBusy(current) })
+	hasFound := d.conn.Seek(ctx, current, verify, func() bool { return d.isBusy(current) })
 
-	k.mu.Lock()
-	k.onRenewed = nil
+	d.mu.Lock()
+	d.onRenewed = nil
 	if hasFound {
-		k.machine.heartbeats.soughtAt = time.Now()
+		d.machine.heartbeats.soughtAt = time.Now()
 	}
-	k.mu.Unlock()
+	d.mu.Unlock()
 	if sent := renewedAt.Load(); sent != nil {
-		k.confirm(lease, *sent)
+		d.confirm(lease, *sent)
 	}
 }
 
 // isBusy reports whether a large transfer explains the missing acknowledgements. A new stream would start it again,
 // and so might never finish it.
-func (k *Keeper) isBusy(current *transport.Channel) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	isReceiving := current.Received()-k.progress.bytesAtFrame >= largeFrameBytes
-	k.progress.bytesAtFrame = current.Received()
+func (d *Driver) isBusy(current *transport.Channel) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	isReceiving := current.Received()-d.progress.bytesAtFrame >= largeFrameBytes
+	d.progress.bytesAtFrame = current.Received()
 	// A few small requests explain no delay.
-	isSending := k.conn.UploadTime() > max(k.progress.delay, transport.ResponseDelayMax)
+	isSending := d.conn.UploadTime() > max(d.progress.delay, transport.ResponseDelayMax)
 	return isReceiving || isSending
 }

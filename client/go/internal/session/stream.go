@@ -25,33 +25,33 @@ const (
 
 var errCredentialChanged = errors.New("the token file has changed")
 
-// stream moves frames between a keeper's machine and one call of Session.Open.
+// stream moves frames between a driver's machine and one call of Session.Open.
 type stream struct {
-	*Keeper
+	*Driver
 	channel *transport.Channel
 	wire    sessionpb.Session_OpenClient
 	// hasSent wakes the supervisor, which sleeps while the member owes nothing.
 	hasSent async.Wakeup
 	// isLate wakes releaseBeside.
 	isLate async.Wakeup
-	// responses counts replies, notices and acknowledgements, under the keeper's mutex. Events are no responses, because
+	// responses counts replies, notices and acknowledgements, under the driver's mutex. Events are no responses, because
 	// they also arrive if only the requests are lost.
 	responses int
 }
 
 // serveStream attaches the session to a new stream, and returns why that has ended.
-func serveStream(ctx context.Context, k *Keeper) error {
-	channel, err := k.conn.Await(ctx)
+func serveStream(ctx context.Context, d *Driver) error {
+	channel, err := d.conn.Await(ctx)
 	if err != nil {
 		return err
 	}
 	// Such a member would open a session that is of no use.
-	if state, _ := k.conn.Observe(); errors.Is(state.Err, failure.ErrOldMember) {
+	if state, _ := d.conn.Observe(); errors.Is(state.Err, failure.ErrOldMember) {
 		return state.Err
 	}
 	ctx, fail := context.WithCancelCause(ctx)
-	s := &stream{Keeper: k, channel: channel, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
-	awaitNewCredential := k.conn.WatchCredential()
+	s := &stream{Driver: d, channel: channel, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
+	awaitNewCredential := d.conn.WatchCredential()
 	err = s.attach(ctx)
 
 	var tasks sync.WaitGroup
@@ -62,7 +62,7 @@ func serveStream(ctx context.Context, k *Keeper) error {
 		tasks.Go(func() {
 			// A new stream has exactly the new credential's rights. Adding it to this one could keep the old rights.
 			if awaitNewCredential(ctx) {
-				k.update(func() { k.machine.stream = finishing })
+				d.update(func() { d.machine.stream = finishing })
 				s.hasSent.Notify()
 			}
 		})
@@ -71,7 +71,7 @@ func serveStream(ctx context.Context, k *Keeper) error {
 	fail(err)
 	tasks.Wait()
 	err = context.Cause(ctx)
-	k.conn.NoteFailure(channel, failure.From(err))
+	d.conn.NoteFailure(channel, failure.From(err))
 	return err
 }
 

@@ -11,14 +11,14 @@ import (
 // Subscription is a watch on one stream.
 type Subscription struct {
 	*Watch
-	keeper  *Keeper
+	driver  *Driver
 	request *pb.AddWatch
 }
 
 // Subscribe adds a watch. It sets the id in the request.
-func (k *Keeper) Subscribe(ctx context.Context, add *pb.AddWatch) (*Subscription, error) {
-	add.Id = k.lastWatchID.Add(1)
-	s := &Subscription{Watch: NewWatch(add.Id), keeper: k, request: add}
+func (d *Driver) Subscribe(ctx context.Context, add *pb.AddWatch) (*Subscription, error) {
+	add.Id = d.lastWatchID.Add(1)
+	s := &Subscription{Watch: NewWatch(add.Id), driver: d, request: add}
 	reply, err := s.exchange(ctx, &sessionpb.Request{Operation: &sessionpb.Request_AddWatch{AddWatch: add}})
 	// The member is current, so the position comes from another cluster's history.
 	if err == nil && reply.Zxid < add.Since.GetZxid() {
@@ -43,9 +43,9 @@ func (s *Subscription) Cancel() {
 	remove := &pb.RemoveWatch{Id: &s.ID, Path: s.request.Path, Kind: s.request.Kind}
 	// A watch that the member has was encoded before.
 	call, _ := NewCall(&sessionpb.Request{Operation: &sessionpb.Request_RemoveWatch{RemoveWatch: remove}})
-	s.keeper.update(func() {
-		if s.keeper.machine.Forget(s.Watch) {
-			s.keeper.machine.Submit(&call)
+	s.driver.update(func() {
+		if s.driver.machine.Forget(s.Watch) {
+			s.driver.machine.Submit(&call)
 		}
 	})
 }
@@ -56,5 +56,5 @@ func (s *Subscription) exchange(ctx context.Context, request *sessionpb.Request)
 		return nil, err
 	}
 	call.Watch = s.Watch
-	return s.keeper.Exchange(ctx, call)
+	return s.driver.Exchange(ctx, call)
 }

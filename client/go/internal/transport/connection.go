@@ -61,9 +61,9 @@ type Connection struct {
 	tasks  sync.WaitGroup
 
 	// current is nil while no member has responded or failed since the last channel was closed.
-	current   atomic.Pointer[Channel]
-	suspicion async.Wakeup
-	longCalls atomic.Int32
+	current    atomic.Pointer[Channel]
+	needsProbe async.Wakeup
+	longCalls  atomic.Int32
 	// uploadBytes is the size of the session's requests that have no reply yet.
 	uploadBytes atomic.Int64
 
@@ -85,7 +85,7 @@ func Connect(config Options, faults *failure.Log) (*Connection, error) {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	c := &Connection{config: config, dialer: dialer, login: login, faults: faults, stop: stop, suspicion: async.NewWakeup()}
+	c := &Connection{config: config, dialer: dialer, login: login, faults: faults, stop: stop, needsProbe: async.NewWakeup()}
 	unreached := "no connection to " + strings.Join(config.Addresses, " or ") + " is established yet"
 	c.state.Err = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, unreached)
 	dialer.names.start(ctx, config.Addresses, &c.tasks)
@@ -108,11 +108,11 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, reply a
 	if waiting, ok := request.(interface{ GetWaitMs() uint32 }); ok {
 		delay += time.Duration(waiting.GetWaitMs()) * time.Millisecond
 	}
-	late := time.AfterFunc(delay, c.suspicion.Notify)
+	late := time.AfterFunc(delay, c.needsProbe.Notify)
 	defer late.Stop()
 	err = current.Invoke(ctx, method, request, reply, options...)
 	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
-		c.suspicion.Notify()
+		c.needsProbe.Notify()
 	}
 	return err
 }
@@ -215,7 +215,7 @@ func (c *Connection) UploadTime() time.Duration {
 }
 
 // NoteDelay starts a probe, because a response is late.
-func (c *Connection) NoteDelay() { c.suspicion.Notify() }
+func (c *Connection) NoteDelay() { c.needsProbe.Notify() }
 
 // NoteFailure starts a probe if another member might not have failed the call.
 func (c *Connection) NoteFailure(used *Channel, err *failure.Error) {
@@ -223,7 +223,7 @@ func (c *Connection) NoteFailure(used *Channel, err *failure.Error) {
 		c.setRejection(used, used.describe(err))
 	}
 	if err.Is(failure.ErrAuthFailed) || err.Is(failure.ErrUnavailable) {
-		c.suspicion.Notify()
+		c.needsProbe.Notify()
 	}
 }
 
@@ -248,13 +248,13 @@ func (c *Connection) setRejection(used *Channel, rejection error) {
 	}
 }
 
-// Seek opens further connections beside current, until one passes prove. That one replaces current, unless isBusy then
+// Seek opens further connections beside current, until one passes verify. That one replaces current, unless isBusy then
 // returns true. Seek returns false if ctx ends first, or current is replaced for another reason.
-func (c *Connection) Seek(ctx context.Context, current *Channel, prove Proof, isBusy func() bool) bool {
+func (c *Connection) Seek(ctx context.Context, current *Channel, verify Verifier, isBusy func() bool) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(current.inUse, cancel)()
-	found := c.dialer.search(ctx, current.endpoint, prove, func(failed *Channel, _ error) { failed.Close() })
+	found := c.dialer.search(ctx, current.endpoint, verify, func(failed *Channel, _ error) { failed.Close() })
 	if found == nil {
 		return false
 	}

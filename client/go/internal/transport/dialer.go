@@ -35,8 +35,8 @@ const (
 	shuffleAddresses = `{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}`
 )
 
-// Proof is a request that a new channel must answer, after its health check.
-type Proof func(context.Context, *Channel) error
+// Verifier is a request that a new channel must answer, after its health check.
+type Verifier func(context.Context, *Channel) error
 
 // memberDialer connects to the endpoints. It is safe for concurrent use.
 type memberDialer struct {
@@ -60,12 +60,12 @@ func newMemberDialer(config Options, login *login, faults *failure.Log) (*member
 	return d, trial.Close()
 }
 
-// search returns the first new channel that is healthy and passes prove, which may be nil. It returns nil if ctx ends
+// search returns the first new channel that is healthy and passes verify, which may be nil. It returns nil if ctx ends
 // first. Each channel that fails goes to onFailure, which must see that it is closed.
 //
 // A slow attempt continues beside the next, because all may be slow, as with a slow name server. A single endpoint is
 // dialled repeatedly, because it may be a proxy that leads to any member.
-func (d *memberDialer) search(ctx context.Context, left string, prove Proof, onFailure func(*Channel, error)) *Channel {
+func (d *memberDialer) search(ctx context.Context, left string, verify Verifier, onFailure func(*Channel, error)) *Channel {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan attempt)
@@ -97,7 +97,7 @@ func (d *memberDialer) search(ctx context.Context, left string, prove Proof, onF
 				timeout = max(timeout, memberConnectTimeout)
 			}
 			pending++
-			go attempt{Channel: next}.run(ctx, timeout, prove, results)
+			go attempt{Channel: next}.run(ctx, timeout, verify, results)
 		case result := <-results:
 			pending--
 			if ctx.Err() != nil {
@@ -140,12 +140,12 @@ type attempt struct {
 	err error
 }
 
-func (a attempt) run(search context.Context, timeout time.Duration, prove Proof, results chan<- attempt) {
+func (a attempt) run(search context.Context, timeout time.Duration, verify Verifier, results chan<- attempt) {
 	ctx, cancel := context.WithTimeout(search, timeout)
 	defer cancel()
 	a.err = a.check(ctx)
-	if a.err == nil && prove != nil {
-		a.err = prove(ctx, a.Channel)
+	if a.err == nil && verify != nil {
+		a.err = verify(ctx, a.Channel)
 	}
 	select {
 	case results <- a:

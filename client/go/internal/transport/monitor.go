@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errSilent      = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member has stopped responding")
-	errNotRenewing = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member does not renew the session")
+	errUnresponsive = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member has stopped responding")
+	errNotRenewing  = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member does not renew the session")
 )
 
 // monitor is the goroutine that replaces a connection's channel.
@@ -89,7 +89,7 @@ func (m *monitor) use(ctx context.Context, current *Channel) (successor *Channel
 func (m *monitor) awaitFailure(ctx context.Context, current *Channel) error {
 	for async.Sleep(ctx, probeIntervalMin) {
 		select {
-		case <-m.suspicion:
+		case <-m.needsProbe:
 		case <-ctx.Done():
 		}
 		if err := m.probe(ctx, current); err != nil {
@@ -131,7 +131,7 @@ func (m *monitor) probe(ctx context.Context, current *Channel) error {
 			silence = 0
 		}
 	}
-	return errSilent
+	return errUnresponsive
 }
 
 // isTooLong decides whether a silent member is dead. During a large upload, a slow link looks like a frozen member. The

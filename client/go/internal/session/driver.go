@@ -21,8 +21,8 @@ const (
 	closeTimeoutMin   = 2 * time.Second
 )
 
-// Keeper gives a client one session from Start to Close, and replaces it when it expires.
-type Keeper struct {
+// Driver gives a client one session from Start to Close, and replaces it when it expires.
+type Driver struct {
 	conn   *transport.Connection
 	faults *failure.Log
 	// ttl is what the client asks for. The cluster may grant another.
@@ -54,26 +54,26 @@ type Keeper struct {
 }
 
 // Start opens a session in the background.
-func Start(open context.Context, conn *transport.Connection, ttl time.Duration, faults *failure.Log) *Keeper {
+func Start(open context.Context, conn *transport.Connection, ttl time.Duration, faults *failure.Log) *Driver {
 	ctx, stop := context.WithCancel(context.Background())
-	k := &Keeper{
+	d := &Driver{
 		conn: conn, faults: faults, ttl: ttl, open: open,
 		hasWork: async.NewWakeup(), stop: stop, closed: make(chan struct{}), machine: NewMachine(),
 	}
-	k.tasks.Go(func() { k.serveStreams(ctx) })
-	k.tasks.Go(func() { k.renewBesideStream(ctx) })
-	k.tasks.Go(func() { k.seekWhenOverdue(ctx) })
-	return k
+	d.tasks.Go(func() { d.serveStreams(ctx) })
+	d.tasks.Go(func() { d.renewBesideStream(ctx) })
+	d.tasks.Go(func() { d.seekWhenOverdue(ctx) })
+	return d
 }
 
 // AwaitResponse waits until a member has responded, and fails if it has rejected the client for good.
-func (k *Keeper) AwaitResponse(ctx context.Context) error {
+func (d *Driver) AwaitResponse(ctx context.Context) error {
 	for {
-		k.mu.Lock()
-		hasConnected := k.period != nil
-		err := k.lastError
-		changed := k.changed.Next()
-		k.mu.Unlock()
+		d.mu.Lock()
+		hasConnected := d.period != nil
+		err := d.lastError
+		changed := d.changed.Next()
+		d.mu.Unlock()
 		switch {
 		case hasConnected:
 			return nil
@@ -86,41 +86,41 @@ func (k *Keeper) AwaitResponse(ctx context.Context) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return failure.After(context.Cause(ctx), k.Outage())
+			return failure.After(context.Cause(ctx), d.Outage())
 		}
 	}
 }
 
 // Outage returns the fault that keeps requests from being sent, or nil.
-func (k *Keeper) Outage() error {
-	state, _ := k.conn.Observe()
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return cmp.Or(state.Err, k.lastError)
+func (d *Driver) Outage() error {
+	state, _ := d.conn.Observe()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return cmp.Or(state.Err, d.lastError)
 }
 
 // ID returns the id of the current session, or 0.
-func (k *Keeper) ID() uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.machine.identity.GetSessionId()
+func (d *Driver) ID() uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.machine.identity.GetSessionId()
 }
 
 // TTL returns the timeout that the cluster has granted.
-func (k *Keeper) TTL() time.Duration {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return cmp.Or(k.machine.heartbeats.ttl, k.ttl)
+func (d *Driver) TTL() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return cmp.Or(d.machine.heartbeats.ttl, d.ttl)
 }
 
 // StopMargin is the time that the application gets to stop after a loss, before the client lets a successor start.
-func (k *Keeper) StopMargin() time.Duration { return k.TTL() / 10 }
+func (d *Driver) StopMargin() time.Duration { return d.TTL() / 10 }
 
 // Exchange sends a call once, and waits for its reply.
-func (k *Keeper) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, error) {
-	k.update(func() {
-		if k.open.Err() == nil {
-			k.machine.Submit(&call)
+func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, error) {
+	d.update(func() {
+		if d.open.Err() == nil {
+			d.machine.Submit(&call)
 		}
 	})
 	if call.Done == nil {
@@ -129,14 +129,14 @@ func (k *Keeper) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 	select {
 	case <-call.Done:
 	case <-ctx.Done():
-		k.update(func() { k.machine.Abandon(&call) })
+		d.update(func() { d.machine.Abandon(&call) })
 	}
 	switch isDone := async.IsDone(call.Done); {
 	case !isDone && call.Kind == Write:
 		return nil, failure.ErrOutcomeUnknown
 	case !isDone:
 		return nil, ctx.Err()
-	case call.Err == failure.ErrOutcomeUnknown && k.open.Err() != nil:
+	case call.Err == failure.ErrOutcomeUnknown && d.open.Err() != nil:
 		return nil, fmt.Errorf("%w: %w", call.Err, failure.ErrClosed)
 	default:
 		return call.outcome()
@@ -144,33 +144,33 @@ func (k *Keeper) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 }
 
 // Close ends the session by a call that needs neither its stream nor a right. The context open must have ended.
-func (k *Keeper) Close() {
-	k.stop()
-	k.tasks.Wait()
-	k.mu.Lock()
-	lease := k.lease()
+func (d *Driver) Close() {
+	d.stop()
+	d.tasks.Wait()
+	d.mu.Lock()
+	lease := d.lease()
 	// An empty session blocks no other client, and a lapsed one is about to expire anyway.
 	timeout := emptyCloseTimeout
-	if len(k.machine.claims.sent) > 0 {
-		timeout = max(time.Until(k.machine.heartbeats.validUntil()), closeTimeoutMin)
+	if len(d.machine.claims.sent) > 0 {
+		timeout = max(time.Until(d.machine.heartbeats.validUntil()), closeTimeoutMin)
 	}
-	k.machine.End()
-	k.machine.FailQueued(failure.ErrClosed)
-	k.mu.Unlock()
+	d.machine.End()
+	d.machine.FailQueued(failure.ErrClosed)
+	d.mu.Unlock()
 
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	k.closeErr = k.release(ctx, lease)
-	close(k.closed)
+	d.closeErr = d.release(ctx, lease)
+	close(d.closed)
 }
 
 // Expire ends the session in the cluster, as a long outage would, and waits until the client has noticed that.
-func (k *Keeper) Expire(ctx context.Context) error {
-	k.mu.Lock()
-	lease := k.lease()
-	period := k.period
-	k.mu.Unlock()
-	if err := k.release(ctx, lease); err != nil || lease == nil {
+func (d *Driver) Expire(ctx context.Context) error {
+	d.mu.Lock()
+	lease := d.lease()
+	period := d.period
+	d.mu.Unlock()
+	if err := d.release(ctx, lease); err != nil || lease == nil {
 		return err
 	}
 	for period.Remaining() > 0 && ctx.Err() == nil {
@@ -182,10 +182,10 @@ func (k *Keeper) Expire(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-func (k *Keeper) release(ctx context.Context, lease *pb.Lease) error {
+func (d *Driver) release(ctx context.Context, lease *pb.Lease) error {
 	var delays async.Backoff
 	for lease != nil {
-		_, err := pb.NewLocksClient(k.conn).Release(ctx, &pb.ReleaseRequest{Lease: lease})
+		_, err := pb.NewLocksClient(d.conn).Release(ctx, &pb.ReleaseRequest{Lease: lease})
 		if err == nil {
 			break
 		}
@@ -197,101 +197,101 @@ func (k *Keeper) release(ctx context.Context, lease *pb.Lease) error {
 }
 
 // serveStreams serves one stream after another until ctx ends.
-func (k *Keeper) serveStreams(ctx context.Context) {
+func (d *Driver) serveStreams(ctx context.Context) {
 	var delays async.Backoff
 	for ctx.Err() == nil {
-		k.yieldWhileUnused(ctx)
+		d.yieldWhileUnused(ctx)
 		began := time.Now()
-		err := serveStream(ctx, k)
-		k.update(k.machine.Detach)
+		err := serveStream(ctx, d)
+		d.update(d.machine.Detach)
 		if err == errCredentialChanged || ctx.Err() != nil {
 			continue
 		}
-		k.recordFailure(failure.From(err))
+		d.recordFailure(failure.From(err))
 		async.Sleep(ctx, delays.NextAfter(time.Since(began)))
 	}
 }
 
 // yieldWhileUnused lets other streams resume before a session that nothing needs yet, because attaching is a write. It
 // leaves half of the TTL for attaching.
-func (k *Keeper) yieldWhileUnused(ctx context.Context) {
+func (d *Driver) yieldWhileUnused(ctx context.Context) {
 	isUnused := func() bool {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		return k.machine.IsUnused()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.machine.IsUnused()
 	}
 	if !isUnused() {
 		return
 	}
-	k.mu.Lock()
-	deadline := k.machine.heartbeats.renewedAt.Add(k.machine.heartbeats.ttl / 2)
-	k.mu.Unlock()
+	d.mu.Lock()
+	deadline := d.machine.heartbeats.renewedAt.Add(d.machine.heartbeats.ttl / 2)
+	d.mu.Unlock()
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	k.tasks.Go(func() {
-		k.conn.Yield(ctx)
+	d.tasks.Go(func() {
+		d.conn.Yield(ctx)
 		cancel()
 	})
 	for ctx.Err() == nil && isUnused() {
 		select {
-		case <-k.hasWork:
+		case <-d.hasWork:
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (k *Keeper) recordFailure(err *failure.Error) {
-	k.faults.Report("the session's stream has ended with "+err.Kind.String(), err)
-	k.update(func() {
-		if err.Is(failure.ErrLost) && k.machine.identity != nil {
-			k.period.end(failure.ErrLost)
-			k.machine.End()
+func (d *Driver) recordFailure(err *failure.Error) {
+	d.faults.Report("the session's stream has ended with "+err.Kind.String(), err)
+	d.update(func() {
+		if err.Is(failure.ErrLost) && d.machine.identity != nil {
+			d.period.end(failure.ErrLost)
+			d.machine.End()
 			// The member has responded, so it gets the whole time for opening the next session.
-			k.machine.heartbeats.soughtAt = time.Now()
+			d.machine.heartbeats.soughtAt = time.Now()
 			return
 		}
 		// Other members would refuse a session for the same reason, and a move would interrupt the client's other streams.
-		if k.machine.identity == nil && !err.Is(failure.ErrUnavailable) {
-			k.machine.heartbeats.soughtAt = time.Now()
+		if d.machine.identity == nil && !err.Is(failure.ErrUnavailable) {
+			d.machine.heartbeats.soughtAt = time.Now()
 		}
 		// A client that may not open a session cannot send its calls either.
 		if err.Kind == pb.ErrorKind_ERROR_KIND_NO_AUTH {
-			k.machine.FailQueued(err)
+			d.machine.FailQueued(err)
 		}
-		k.lastError = err
-		k.changed.Notify()
+		d.lastError = err
+		d.changed.Notify()
 	})
 }
 
 // update changes the state under the mutex, and has the result sent.
-func (k *Keeper) update(change func()) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (d *Driver) update(change func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	change()
-	k.hasWork.Notify()
+	d.hasWork.Notify()
 }
 
 // lease names the session in a unary call, or is nil if there is no session. The caller holds the mutex.
-func (k *Keeper) lease() *pb.Lease {
-	if identity := k.machine.identity; identity != nil {
+func (d *Driver) lease() *pb.Lease {
+	if identity := d.machine.identity; identity != nil {
 		return &pb.Lease{SessionId: identity.SessionId, Password: identity.Password}
 	}
 	return nil
 }
 
 // extendValidity passes the machine's deadline on to the holders. The caller holds the mutex.
-func (k *Keeper) extendValidity() {
-	if k.onRenewed != nil {
-		k.onRenewed()
+func (d *Driver) extendValidity() {
+	if d.onRenewed != nil {
+		d.onRenewed()
 	}
-	deadline := k.machine.heartbeats.validUntil()
-	if k.period != nil && k.period.extend(deadline) {
+	deadline := d.machine.heartbeats.validUntil()
+	if d.period != nil && d.period.extend(deadline) {
 		return
 	}
 	// The session can survive an outage in which its validity has lapsed. What was held in that period stays lost.
-	k.period = NewValidity(k.open, deadline)
-	k.changed.Notify()
-	for _, claim := range k.machine.claims.sent {
+	d.period = NewValidity(d.open, deadline)
+	d.changed.Notify()
+	for _, claim := range d.machine.claims.sent {
 		claim.onChange()
 	}
 }
