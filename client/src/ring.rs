@@ -31,8 +31,8 @@ impl ServiceFollower {
 
     /// Returns whether the instance `id` owns `key` on this client's copy of the hash ring.
     ///
-    /// The result is **advisory**: an instance that has not yet seen a change still claims its old keys, for up
-    /// to a session timeout. For exclusive ownership, use [`Shards`](crate::registry::Shards).
+    /// The result is **advisory**: an instance that has not yet seen a change still reports its old keys as its own, for
+    /// up to a session timeout. For exclusive ownership, use [`Shards`](crate::registry::Shards).
     ///
     /// It is `false` even for the owner:
     /// - while the key's previous owner is draining;

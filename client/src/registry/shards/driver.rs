@@ -1,7 +1,7 @@
 //! Carries out the plans of core's [`Participant`] for one registration, in one session.
 //!
 //! Invariants:
-//! - a claim is deleted only after its lease has ended, and yields at most one lease;
+//! - a queue node is deleted only after its lease has ended, and yields at most one lease;
 //! - the loop never waits for a request, so that a loss is reported on time.
 
 use std::collections::BTreeMap;
@@ -20,13 +20,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::holdings::Holdings;
 use super::lease::End;
-use super::writes::{ClaimNode, Writer, Written, is_conflict, is_transient};
+use super::writes::{QueueNode, Writer, Written, is_conflict, is_transient};
 use super::{Lease, ShardEvent};
 use crate::error::{Error, Result};
 use crate::failover::backoff;
 use crate::registry::{ServiceFollower, ShardMap, View};
 
-/// The maximum number of transactions in flight that delete claims.
+/// The maximum number of transactions in flight that delete queue nodes.
 const DELETIONS_MAX: usize = 4;
 /// The time between two waves of revocations.
 const WAVE_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -37,22 +37,22 @@ pub(super) struct Driver<'a> {
     writer: &'a Writer,
     holdings: &'a Holdings,
     last_map: Option<Arc<ShardMap>>,
-    claims: BTreeMap<Queue, OwnClaim>,
+    nodes: BTreeMap<Queue, OwnNode>,
     /// At most one transaction.
     writing: FuturesUnordered<BoxFuture<'a, Result<Written>>>,
     /// The last such transaction. The next one waits until the view includes it.
     written: Zxid,
-    deleting: FuturesUnordered<BoxFuture<'a, Vec<ClaimNode>>>,
+    deleting: FuturesUnordered<BoxFuture<'a, Vec<QueueNode>>>,
     last_revoked: Instant,
     /// The size of the next transaction, which shrinks to fit limits and quotas.
     batch: usize,
     failures: u32,
-    /// The error because of which the instance is giving up its claims.
+    /// The error because of which the instance is giving up its queue nodes.
     error: Option<Error>,
 }
 
-struct OwnClaim {
-    node: ClaimNode,
+struct OwnNode {
+    node: QueueNode,
     phase: Phase,
     /// Dropping this ends the lease, and completes [`Lease::released`].
     exists: watch::Sender<()>,
@@ -63,7 +63,7 @@ enum Phase {
     Held(Lease),
     /// The lease is lost at this time, if it has one.
     Revoked(Lease, Option<Instant>),
-    /// The claim may be deleted from this time.
+    /// The queue node may be deleted from this time.
     Ended(Instant),
     Deleting,
 }
@@ -87,7 +87,7 @@ impl<'a> Driver<'a> {
             writer,
             holdings,
             last_map: None,
-            claims: BTreeMap::new(),
+            nodes: BTreeMap::new(),
             writing: FuturesUnordered::new(),
             written: Zxid(0),
             deleting: FuturesUnordered::new(),
@@ -98,7 +98,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Runs until the session ends, or until the instance has stopped taking shards and has deleted its claims.
+    /// Runs until the session ends, or until the instance has stopped taking shards and has deleted its queue nodes.
     /// Returns the error that caused this, if any.
     pub(super) async fn run(mut self, mut subscriber: ServiceFollower) -> Option<Error> {
         let client = &self.writer.registry.client;
@@ -117,7 +117,7 @@ impl<'a> Driver<'a> {
             self.end_leases(&view, now);
             let next_step = self.step(&view, is_active, now);
             self.delete_ended(now);
-            if !is_active && self.claims.is_empty() && self.is_settled(&view) {
+            if !is_active && self.nodes.is_empty() && self.is_settled(&view) {
                 return self.error;
             }
             let due = next_step.into_iter().chain(self.next_due(now)).min();
@@ -130,8 +130,8 @@ impl<'a> Driver<'a> {
                 changed = subscriber.changed(), if self.error.is_none() => self.error = changed.err(),
                 Some(written) = self.writing.next() => self.record(written),
                 Some(nodes) = self.deleting.next() => for node in nodes {
-                    if self.claims.get(&node.queue).is_some_and(|own| own.node.token == node.token) {
-                        self.claims.remove(&node.queue);
+                    if self.nodes.get(&node.queue).is_some_and(|own| own.node.token == node.token) {
+                        self.nodes.remove(&node.queue);
                     }
                 },
                 () = self.holdings.changed.notified() => {}
@@ -168,7 +168,7 @@ impl<'a> Driver<'a> {
             map.reuse_proposals(&earlier);
         }
         let (pacing, pacing_due) = self.holdings.pacing(now);
-        let claims = self.claims.iter().map(|(queue, own)| (*queue, (own.node.token, own.phase.stage())));
+        let claims = self.nodes.iter().map(|(queue, own)| (*queue, (own.node.token, own.phase.stage())));
         let participant = Participant {
             id: &writer.id,
             session: writer.registry.client.session_id(),
@@ -191,7 +191,7 @@ impl<'a> Driver<'a> {
             self.write(writer.commit(transaction, plan.claim));
         }
         for queue in plan.withdraw {
-            self.claims.entry(queue).and_modify(|claim| claim.phase = Phase::Ended(now));
+            self.nodes.entry(queue).and_modify(|own| own.phase = Phase::Ended(now));
         }
         for shard in plan.grant {
             self.grant(shard, view);
@@ -202,19 +202,13 @@ impl<'a> Driver<'a> {
 
     fn grant(&mut self, shard: u32, view: &View) {
         let queue = Queue::Shard(shard);
-        let Some(claim) = self.claims.get_mut(&queue).filter(|_| view.session.is_live()) else { return };
+        let Some(own) = self.nodes.get_mut(&queue).filter(|_| view.session.is_live()) else { return };
         let path = queue.path(&self.writer.service);
         let changed = self.holdings.changed.clone();
-        let lease = Lease::new(
-            shard,
-            claim.node.token,
-            path,
-            view.session.clone(),
-            changed,
-            claim.exists.subscribe(),
-        );
+        let lease =
+            Lease::new(shard, own.node.token, path, view.session.clone(), changed, own.exists.subscribe());
         if self.holdings.grant(&lease) {
-            claim.phase = Phase::Held(lease);
+            own.phase = Phase::Held(lease);
         }
     }
 
@@ -228,25 +222,25 @@ impl<'a> Driver<'a> {
             self.last_revoked = now;
             let due = now.checked_add(self.writer.options.revocation_timeout);
             for shard in shards {
-                if let Some(claim) = self.claims.get_mut(&Queue::Shard(*shard))
-                    && let Phase::Held(lease) = &claim.phase
+                if let Some(own) = self.nodes.get_mut(&Queue::Shard(*shard))
+                    && let Phase::Held(lease) = &own.phase
                 {
                     self.holdings.revoke(lease);
-                    claim.phase = Phase::Revoked(lease.clone(), due);
+                    own.phase = Phase::Revoked(lease.clone(), due);
                 }
             }
         }
         Some(self.last_revoked + interval)
     }
 
-    /// Ends the claims that were deleted, and those whose leases were released, have lapsed or are overdue.
+    /// Ends the queue nodes that were deleted, and those whose leases were released, have lapsed or are overdue.
     fn end_leases(&mut self, view: &View, now: Instant) {
         let timeout = self.writer.options.revocation_timeout;
-        for (queue, claim) in &mut self.claims {
-            let is_undeclared = view.shards.is_none() && claim.node.token <= view.table.zxid();
+        for (queue, own) in &mut self.nodes {
+            let is_undeclared = view.shards.is_none() && own.node.token <= view.table.zxid();
             let is_void =
-                self.error.is_some() || is_undeclared || view.table.is_deleted(*queue, claim.node.token);
-            claim.phase = match &claim.phase {
+                self.error.is_some() || is_undeclared || view.table.is_deleted(*queue, own.node.token);
+            own.phase = match &own.phase {
                 Phase::Waiting if is_void => Phase::Ended(now),
                 Phase::Held(lease) | Phase::Revoked(lease, _) if is_void || !lease.is_held() => {
                     end(self.holdings, lease, view, now)
@@ -263,9 +257,9 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Returns the time at which the next lease is lost or the next claim may be deleted.
+    /// Returns the time at which the next lease is lost or the next queue node may be deleted.
     fn next_due(&self, now: Instant) -> Option<Instant> {
-        let due = self.claims.values().filter_map(|claim| match claim.phase {
+        let due = self.nodes.values().filter_map(|own| match own.phase {
             Phase::Revoked(_, due) => due,
             Phase::Ended(due) if due > now => Some(due),
             _ => None,
@@ -278,11 +272,11 @@ impl<'a> Driver<'a> {
             return;
         }
         let ended =
-            self.claims.values_mut().filter(|claim| matches!(claim.phase, Phase::Ended(due) if due <= now));
+            self.nodes.values_mut().filter(|own| matches!(own.phase, Phase::Ended(due) if due <= now));
         let mut batch = Vec::new();
-        for claim in ended.take(BATCH_MAX) {
-            claim.phase = Phase::Deleting;
-            batch.push(claim.node.clone());
+        for own in ended.take(BATCH_MAX) {
+            own.phase = Phase::Deleting;
+            batch.push(own.node.clone());
         }
         if !batch.is_empty() {
             self.deleting.push(self.writer.delete(batch).boxed());
@@ -302,13 +296,13 @@ impl<'a> Driver<'a> {
 
     fn record(&mut self, written: Result<Written>) {
         match written {
-            Ok(Written { zxid, claims }) => {
+            Ok(Written { zxid, nodes }) => {
                 self.written = zxid;
                 self.failures = 0;
                 self.batch = (self.batch + 1).min(BATCH_MAX);
-                for node in claims {
+                for node in nodes {
                     let exists = watch::Sender::new(());
-                    self.claims.insert(node.queue, OwnClaim { node, phase: Phase::Waiting, exists });
+                    self.nodes.insert(node.queue, OwnNode { node, phase: Phase::Waiting, exists });
                 }
             }
             Err(error) if error.kind() == ErrorKind::TooLarge && self.batch > 1 => self.batch /= 2,

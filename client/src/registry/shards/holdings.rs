@@ -128,7 +128,7 @@ impl Holdings {
         self.publish(ShardEvent::Revoked(lease.clone()));
     }
 
-    /// Returns which claims wait for confirmations, and when that changes by itself. An application confirms
+    /// Returns which requests for shards wait for confirmations, and when that changes by itself. An application confirms
     /// shards by reading events, but is free to use only lookups, and must then get its shards too.
     pub(super) fn pacing(&self, now: Instant) -> (Pacing, Option<Instant>) {
         let state = self.read();

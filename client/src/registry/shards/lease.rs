@@ -28,8 +28,8 @@ struct Inner {
     is_seen: AtomicBool,
     /// Wakes the driver.
     changed: Arc<Notify>,
-    /// Closed when the claim no longer exists.
-    claim: watch::Receiver<()>,
+    /// Closed when the queue node no longer exists.
+    node_exists: watch::Receiver<()>,
 }
 
 /// How a lease ended.
@@ -46,7 +46,7 @@ impl Lease {
         path: String,
         session: Liveness,
         changed: Arc<Notify>,
-        claim: watch::Receiver<()>,
+        node_exists: watch::Receiver<()>,
     ) -> Lease {
         Lease(Arc::new(Inner {
             shard,
@@ -58,7 +58,7 @@ impl Lease {
             is_confirmed: false.into(),
             is_seen: false.into(),
             changed,
-            claim,
+            node_exists,
         }))
     }
 
@@ -110,7 +110,7 @@ impl Lease {
     /// This method is cancel safe.
     pub async fn released(&self) {
         // Nothing is ever sent, so this returns when the channel closes.
-        let _ = self.0.claim.clone().changed().await;
+        let _ = self.0.node_exists.clone().changed().await;
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -138,7 +138,7 @@ impl Lease {
     }
 
     pub(super) fn end(&self) -> Option<End> {
-        if !self.0.session.is_live() || self.0.claim.has_changed().is_err() {
+        if !self.0.session.is_live() || self.0.node_exists.has_changed().is_err() {
             self.finish(End::Lost);
         }
         self.0.end.get().copied()

@@ -1,7 +1,7 @@
 //! Exclusive ownership of keys: a placement proposes an instance for each shard, and a lock grants it.
 //!
 //! - [`lease`]: one grant of one shard; [`holdings`]: the leases and events that the application sees;
-//! - [`driver`]: claims and releases shards for one registration, in one session;
+//! - [`driver`]: acquires and releases shards for one registration, in one session;
 //! - [`writes`]: the transactions that it sends.
 //!
 //! `quorate_core::registry::shards` defines the nodes, and makes the decisions.
@@ -32,7 +32,7 @@ use writes::Writer;
 
 /// The response header that marks a request as rejected, without effect, by an instance that lacks its shard.
 pub(crate) const SHARD_HEADER: &str = "quorate-shard";
-/// The number of earlier sessions whose claims an instance deletes. Older ones are left to expire.
+/// The number of earlier sessions whose queue nodes an instance deletes. Older ones are left to expire.
 const EARLIER_SESSIONS_MAX: usize = 16;
 
 /// How an instance takes shards. A number of shards converts to the default options.
@@ -275,7 +275,7 @@ async fn start(
     let subscriber = writer.prepare().await?;
     let holdings = Arc::new(Holdings::new(count, options.confirms_explicitly, subscriber.view.load_full()));
     let shards = Shards { count, holdings: holdings.clone() };
-    // The task ends after `shards` is dropped, once its claims are deleted or the session has ended.
+    // The task ends after `shards` is dropped, once its queue nodes are deleted or the session has ended.
     runtime.spawn(async move {
         let mut prepared = Ok(subscriber);
         let error = loop {

@@ -17,18 +17,18 @@ use crate::registry::{Registry, ServiceFollower, ServiceName, View, follower};
 use crate::transaction::Transaction;
 use crate::{AclEntry, CreateMode, WriteResult};
 
-/// The node of one of the instance's claims.
+/// The instance's node in the queue of a shard.
 #[derive(Clone)]
-pub(super) struct ClaimNode {
+pub(super) struct QueueNode {
     pub(super) queue: Queue,
     pub(super) token: Zxid,
     path: String,
 }
 
-/// A committed transaction, and the claims that it has made.
+/// A committed transaction, and the queue nodes that it has created.
 pub(super) struct Written {
     pub(super) zxid: Zxid,
-    pub(super) claims: Vec<ClaimNode>,
+    pub(super) nodes: Vec<QueueNode>,
 }
 
 /// Writes on behalf of one registration, in its session.
@@ -71,7 +71,7 @@ impl Writer {
         loop {
             if let Some(node) = if_exists(client.get(&self.service.shards_path()).await)? {
                 self.check_count(node.data.as_deref().and_then(decode_count))?;
-                return Ok(Written { zxid: node.stat.mzxid, claims: Vec::new() });
+                return Ok(Written { zxid: node.stat.mzxid, nodes: Vec::new() });
             }
             let service = follower::read_once(client.clone(), self.service.clone()).await?;
             let mut operations = declaration(&service, self.count, self.options.placement)
@@ -103,24 +103,20 @@ impl Writer {
             committed => committed?,
         };
         let results = queues.into_iter().rev().zip(committed.results.into_iter().rev());
-        let claims = results.filter_map(|(queue, result)| match result {
-            WriteResult::Created { path, stat } => Some(ClaimNode { queue, token: stat.czxid, path }),
+        let nodes = results.filter_map(|(queue, result)| match result {
+            WriteResult::Created { path, stat } => Some(QueueNode { queue, token: stat.czxid, path }),
             _ => None,
         });
-        Ok(Written { zxid: committed.zxid, claims: claims.collect() })
+        Ok(Written { zxid: committed.zxid, nodes: nodes.collect() })
     }
 
-    /// Deletes and returns the claims of this instance's earlier sessions. After an outage, the cluster would keep
+    /// Deletes and returns the queue nodes of this instance's earlier sessions. After an outage, the cluster would keep
     /// them for another session timeout.
-    pub(super) async fn delete_abandoned(&self, view: Arc<View>) -> Vec<ClaimNode> {
+    pub(super) async fn delete_abandoned(&self, view: Arc<View>) -> Vec<QueueNode> {
         let mut abandoned = Vec::new();
-        for (queue, claim) in view.table.all_claims() {
-            if self.earlier_sessions.contains(&claim.session) && *claim.id == self.id {
-                abandoned.push(ClaimNode {
-                    queue,
-                    token: claim.token,
-                    path: claim.path(&self.service, queue),
-                });
+        for (queue, node) in view.table.all_claims() {
+            if self.earlier_sessions.contains(&node.session) && *node.id == self.id {
+                abandoned.push(QueueNode { queue, token: node.token, path: node.path(&self.service, queue) });
             }
         }
         for batch in abandoned.chunks(BATCH_MAX) {
@@ -141,25 +137,25 @@ impl Writer {
         transaction.await.map(drop)
     }
 
-    /// Deletes claims, and returns them. Retries until it succeeds, so drop the future when the session ends.
-    pub(super) async fn delete(&self, claims: Vec<ClaimNode>) -> Vec<ClaimNode> {
+    /// Deletes queue nodes, and returns them. Retries until it succeeds, so drop the future when the session ends.
+    pub(super) async fn delete(&self, nodes: Vec<QueueNode>) -> Vec<QueueNode> {
         let mut transaction = self.registry.client.transaction();
-        for claim in &claims {
-            transaction = transaction.guard_created(&claim.path, claim.token).delete(&claim.path);
+        for node in &nodes {
+            transaction = transaction.guard_created(&node.path, node.token).delete(&node.path);
         }
         // One missing node or a limit fails the whole transaction.
         if transaction.await.is_err() {
-            join_all(claims.iter().map(|claim| self.delete_one(claim))).await;
+            join_all(nodes.iter().map(|node| self.delete_one(node))).await;
         }
-        claims
+        nodes
     }
 
-    async fn delete_one(&self, claim: &ClaimNode) {
+    async fn delete_one(&self, node: &QueueNode) {
         let (client, mut backoff) = (&self.registry.client, Backoff::default());
-        while let Err(error) = client.delete_own(&claim.path, claim.token).await {
+        while let Err(error) = client.delete_own(&node.path, node.token).await {
             if error.kind() == ErrorKind::NoAuth {
                 // A denied cleanup closes the session, which frees the shard.
-                client.queue_delete_own(&claim.path, claim.token);
+                client.queue_delete_own(&node.path, node.token);
             }
             backoff.wait().await;
         }
