@@ -4,6 +4,8 @@
 //! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
 //! - [`watches`]: the registered watches, and how far each has got in the event stream;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
+//! - [`heartbeats`]: the heartbeats in flight, and the session's deadline;
+//! - [`member_search`]: decides when to leave a slow member;
 //! - [`events`]: publishes the changes of the session's state;
 //! - [`owner`]: owns a client's successive sessions.
 //!
@@ -11,6 +13,8 @@
 //! exits when the last reference to its [`Handle`] is dropped.
 
 mod events;
+mod heartbeats;
+mod member_search;
 mod owner;
 pub(crate) mod requests;
 pub(crate) mod task;

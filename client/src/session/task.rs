@@ -2,24 +2,17 @@
 //! reconnects to another member when the connection fails.
 //!
 //! Invariants:
-//! - the session's deadline is measured from when the last acknowledged heartbeat (or the accepted `Connect`)
-//!   was *sent*. The cluster starts its timer later, on receipt, so it cannot expire the session before this
-//!   deadline;
 //! - a write is resent only with its original number and only in its own session. When the session ends,
 //!   writes in flight fail with `OutcomeUnknown`;
 //! - events are delivered before any response that arrived after them.
 //!
-//! The task stays with its member while bytes arrive and the session is renewed. The socket checks the first. If a
-//! heartbeat's acknowledgement is overdue, the task renews the session on another connection, and moves there unless the
-//! acknowledgement only waits behind data.
+//! [`Heartbeats`] has the session's deadline, and [`MemberSearch`] decides when to leave a slow member.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
 use prost::Message as _;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
@@ -33,6 +26,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::events::Publisher;
+use super::heartbeats::Heartbeats;
+use super::member_search::MemberSearch;
 use super::requests::{Entry, Purpose, Requests};
 use super::watches::Watches;
 use super::{
@@ -55,15 +50,6 @@ const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A heartbeat that was sent and not yet acknowledged.
-#[derive(Clone, Copy, Debug)]
-struct Heartbeat {
-    sequence: u64,
-    /// When the heartbeat became due. It may have been sent later.
-    due: Instant,
-    sent: Instant,
-}
 
 /// The state of the background task that drives a session.
 #[derive(Debug)]
@@ -88,13 +74,8 @@ struct Task {
     renewal: Renewal,
     session: SessionId,
     password: Bytes,
-    timeout: Duration,
     last_zxid: Zxid,
-    deadline: Instant,
-    heartbeats: VecDeque<Heartbeat>,
-    heartbeat_sequence: u64,
-    /// When the next heartbeat became due, if one is waiting to be sent.
-    heartbeat_due: Option<Instant>,
+    heartbeats: Heartbeats,
     /// Whether a frame has arrived on this connection.
     has_received: bool,
     acknowledged_sent: u64,
@@ -122,7 +103,7 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
     let (publisher, state, events) = Publisher::channel();
     let (deadlines, deadline) = watch::channel(std::time::Instant::now());
     let task = Task {
-        timeout: options.session_timeout,
+        heartbeats: Heartbeats::new(&options),
         options,
         connector: connector.clone(),
         replacement: None,
@@ -140,10 +121,6 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         session: SessionId(0),
         password: Bytes::new(),
         last_zxid: Zxid(0),
-        deadline: Instant::now(),
-        heartbeats: VecDeque::new(),
-        heartbeat_sequence: 0,
-        heartbeat_due: None,
         has_received: false,
         acknowledged_sent: 0,
         closing: false,
@@ -221,16 +198,14 @@ impl Task {
     async fn serve(&mut self, connection: &mut Connection) -> ConnectionEnd {
         let Connection { member, outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOB_BATCH_MAX);
-        let mut heartbeat = tokio::time::interval(self.heartbeat_interval());
+        let mut heartbeat = tokio::time::interval(self.heartbeats.interval());
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let deadline = tokio::time::sleep_until(self.deadline);
-        let overdue = tokio::time::sleep_until(self.renewal_overdue_at());
+        let deadline = tokio::time::sleep_until(self.heartbeats.deadline());
+        let overdue = tokio::time::sleep_until(self.heartbeats.renewal_overdue_at());
         tokio::pin!(deadline, overdue);
-        let mut search = None;
-        let mut search_began = Instant::now();
-        let mut received_at_renewal = member.received();
+        let mut search = MemberSearch::new(member);
         loop {
-            let deadline_before = self.deadline;
+            let deadline_before = self.heartbeats.deadline();
             let has_capacity = self.requests.len() < self.options.outstanding_max;
             let cleanups_due = self.cleanups_due;
             let cleanup_timer = async move { tokio::time::sleep_until(cleanups_due).await };
@@ -240,7 +215,7 @@ impl Task {
                         self.closing = true;
                         if self.is_abandoned() {
                             self.queue_close();
-                            deadline.as_mut().reset(self.deadline.min(Instant::now() + CLOSE_TIMEOUT));
+                            deadline.as_mut().reset(self.heartbeats.deadline().min(Instant::now() + CLOSE_TIMEOUT));
                         }
                     }
                     for job in jobs.drain(..) {
@@ -261,32 +236,23 @@ impl Task {
                 },
                 () = cleanup_timer, if !self.rejected_cleanups.is_empty() && !self.closing => self.retry_cleanups(),
                 _ = heartbeat.tick() => {
-                    self.schedule_heartbeat();
+                    self.heartbeats.schedule();
                     let renewed = self.renewal.new_in_files(&self.options.credentials);
                     self.present(renewed);
                 }
-                () = &mut overdue, if search.is_none() => {
-                    self.schedule_heartbeat();
-                    // The member gets its full time for the heartbeat, even if a pause of this process has delayed that.
-                    let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due);
-                    let until = due.map(|due| due + self.acknowledgement_timeout());
-                    if let Some(until) = until.filter(|until| *until > Instant::now()) {
-                        overdue.as_mut().reset(until);
-                    } else {
-                        search_began = Instant::now();
-                        search = Some(self.connector.renew_elsewhere(member, self.lease(), self.timeout));
+                () = &mut overdue, if !search.is_running() => {
+                    self.heartbeats.schedule();
+                    // The member gets its full time to respond, even if a pause of this process has delayed the heartbeat.
+                    match self.heartbeats.acknowledgement_overdue_at() {
+                        Some(until) if until > Instant::now() => overdue.as_mut().reset(until),
+                        _ => search.start(&self.connector, member, self.lease(), self.heartbeats.session_timeout()),
                     }
                 }
-                Some(alternative) = OptionFuture::from(search.as_mut()) => {
-                    search = None;
+                Some(alternative) = search.finish() => {
                     if let Some(sent) = alternative.renewed_at {
-                        self.set_deadline(self.deadline.max(sent + self.timeout));
+                        self.record_renewal(sent);
                     }
-                    // A new connection would start the transfer over, and might never complete it.
-                    let is_busy = member.has_progressed_since(received_at_renewal);
-                    // If the other member is slow too, the session could run out while it attaches there.
-                    let is_faster = search_began.elapsed() < self.acknowledgement_timeout() / 2;
-                    if alternative.renewed_at.is_none() || is_faster && !is_busy {
+                    if search.should_move(member, &alternative, &self.heartbeats) {
                         self.replacement = Some(alternative.member);
                         return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
                     }
@@ -295,12 +261,11 @@ impl Task {
                     return ConnectionEnd::Ended(if self.is_abandoned() { Error::Closed } else { Error::SessionExpired });
                 }
             }
-            if self.deadline != deadline_before {
-                search = None;
-                received_at_renewal = member.received();
-                overdue.as_mut().reset(self.renewal_overdue_at());
+            if self.heartbeats.deadline() != deadline_before {
+                search = MemberSearch::new(member);
+                overdue.as_mut().reset(self.heartbeats.renewal_overdue_at());
                 if !self.is_abandoned() {
-                    deadline.as_mut().reset(self.deadline);
+                    deadline.as_mut().reset(self.heartbeats.deadline());
                 }
             }
         }
@@ -319,24 +284,6 @@ impl Task {
         }
     }
 
-    fn schedule_heartbeat(&mut self) {
-        self.heartbeat_due.get_or_insert_with(Instant::now);
-    }
-
-    fn heartbeat_interval(&self) -> Duration {
-        self.options.heartbeat_interval.min(self.timeout / 4)
-    }
-
-    /// Returns how long a member may take to acknowledge a heartbeat. Over half of the session timeout is then left.
-    fn acknowledgement_timeout(&self) -> Duration {
-        self.timeout / 5
-    }
-
-    /// Returns when the next renewal is overdue.
-    fn renewal_overdue_at(&self) -> Instant {
-        self.deadline + self.heartbeat_interval() + self.acknowledgement_timeout() - self.timeout
-    }
-
     fn lease(&self) -> v1::Lease {
         v1::Lease { session_id: self.session.0, password: self.password.clone(), ..Default::default() }
     }
@@ -346,12 +293,12 @@ impl Task {
         let mut first_rejected = None;
         let mut at_deadline = Error::SessionExpired;
         loop {
-            let left = self.deadline.saturating_duration_since(Instant::now());
+            let left = self.heartbeats.deadline().saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(at_deadline);
             }
             let connect_frame = self.connect_frame();
-            let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
+            let handshake_max = (self.heartbeats.session_timeout() / 3).max(Duration::from_millis(100));
             let first = self.replacement.take();
             let attempt = async {
                 let connection = self.connector.attempt(connect_frame, first, left, handshake_max).await;
@@ -360,7 +307,7 @@ impl Task {
                 }
                 connection
             };
-            match tokio::time::timeout_at(self.deadline, attempt).await {
+            match tokio::time::timeout_at(self.heartbeats.deadline(), attempt).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(failure)) if failure.error.kind == ErrorKind::SessionExpired => {
                     self.is_expiry_confirmed = true;
@@ -375,7 +322,7 @@ impl Task {
                     // other members.
                     let has_file = self.options.credentials.iter().any(Credential::is_renewable);
                     let rejected_for = first_rejected.get_or_insert_with(Instant::now).elapsed();
-                    if !has_file && rejected_for >= RENEWAL_GRACE.min(self.timeout / 5) {
+                    if !has_file && rejected_for >= RENEWAL_GRACE.min(self.heartbeats.session_timeout() / 5) {
                         return Err(at_deadline);
                     }
                     self.options.credentials =
@@ -426,10 +373,9 @@ impl Task {
         let resumed = self.session != SessionId(0);
         self.session = SessionId(connected.session_id);
         self.password = connected.password.clone();
-        self.timeout = Duration::from_millis(connected.timeout_ms.max(1).into());
-        self.set_deadline(connection.connect_sent_at + self.timeout);
-        self.heartbeats.clear();
-        self.heartbeat_due = None;
+        let timeout = Duration::from_millis(connected.timeout_ms.max(1).into());
+        self.heartbeats.restart(timeout, connection.connect_sent_at);
+        self.publish_deadline();
         self.has_received = false;
         self.acknowledged_sent = self.requests.acknowledged();
         self.shared.set_credentials(&self.options.credentials);
@@ -569,7 +515,7 @@ impl Task {
     }
 
     fn has_something_to_send(&self) -> bool {
-        self.heartbeat_due.is_some() || self.watches.has_requests() || self.requests.has_unsent()
+        self.heartbeats.has_unsent() || self.watches.has_requests() || self.requests.has_unsent()
     }
 
     fn next_frame(&mut self) -> v1::ClientFrame {
@@ -584,12 +530,7 @@ impl Task {
                 add.since = watches.since(*key).map(Into::into);
             }
         }));
-        let heartbeat = self.heartbeat_due.take().map(|due| {
-            self.heartbeat_sequence += 1;
-            let sequence = self.heartbeat_sequence;
-            self.heartbeats.push_back(Heartbeat { sequence, due, sent: Instant::now() });
-            v1::Heartbeat { sequence }
-        });
+        let heartbeat = self.heartbeats.take_unsent();
         let acknowledged = self.requests.acknowledged();
         let has_changed = acknowledged != std::mem::replace(&mut self.acknowledged_sent, acknowledged);
         v1::ClientFrame {
@@ -696,14 +637,8 @@ impl Task {
     }
 
     fn handle_heartbeat_response(&mut self, response: &v1::HeartbeatAnswer) {
-        while let Some(Heartbeat { sequence, sent, .. }) = self.heartbeats.front().copied() {
-            if sequence > response.sequence {
-                break;
-            }
-            self.heartbeats.pop_front();
-            if sequence == response.sequence {
-                self.set_deadline(self.deadline.max(sent + self.timeout));
-            }
+        if let Some(sent) = self.heartbeats.acknowledge(response.sequence) {
+            self.record_renewal(sent);
         }
         self.observe_zxid(Zxid(response.zxid));
         if let Some(position) = response.delivered_through {
@@ -711,10 +646,15 @@ impl Task {
         }
     }
 
-    fn set_deadline(&mut self, deadline: Instant) {
-        self.deadline = deadline;
+    fn record_renewal(&mut self, sent: Instant) {
+        self.heartbeats.extend_deadline(sent);
+        self.publish_deadline();
+    }
+
+    fn publish_deadline(&self) {
+        // Once the handles have seen the session end, a late renewal must not revive their locks.
         if self.shared.ended.get().is_none() {
-            self.deadlines.send_replace(deadline.into_std());
+            self.deadlines.send_replace(self.heartbeats.deadline().into_std());
         }
     }
 
