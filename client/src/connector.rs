@@ -24,6 +24,8 @@ use crate::tls;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of renewals on other connections that are in flight.
 const RENEWALS_MAX: usize = 3;
+/// How many such renewals may start in one session timeout.
+const RENEWALS_PER_TIMEOUT: u32 = 10;
 /// The capacity of the outbound frame queue. It is kept small so that, under load, requests wait in the
 /// session task, which batches them into one frame.
 const OUTBOUND_FRAMES_MAX: usize = 2;
@@ -37,7 +39,7 @@ pub(crate) struct Connector {
     failover: Failover,
     compression: Option<CompressionEncoding>,
     backoff: Backoff,
-    /// Twice the duration of the last handshake that succeeded or timed out.
+    /// Twice the duration of the last handshake that succeeded or timed out, so that the timeout adapts to a slow link.
     handshake_timeout_min: Duration,
     /// Why a clone of this connector last gave up opening a session. The released `Error::Connect` holds only text.
     pub(crate) last_failure: Arc<Mutex<Option<ErrorKind>>>,
@@ -106,7 +108,8 @@ impl Connector {
     }
 
     /// Makes one attempt to open or resume the session: connects to a member and sends it `hello`, the
-    /// handshake request. It begins with `first`, if a member has been found already. `time_left` limits the whole attempt.
+    /// handshake request. It begins with `first`, if a member has been found already. `time_left` limits the whole
+    /// attempt.
     ///
     /// A member that has not responded within `handshake_max` may only be slow. Its handshake stays open while
     /// the next member is tried with twice the timeout, and the first member to accept the session is used.
@@ -118,7 +121,6 @@ impl Connector {
         handshake_max: Duration,
     ) -> Result<Connection, AttemptError> {
         let deadline = Instant::now() + time_left;
-        let unavailable = |reason: &str| Rejection::new(ErrorKind::Unavailable, reason);
         let mut overdue = FuturesUnordered::new();
         let connection = loop {
             let timeout = handshake_max.min(HANDSHAKE_TIMEOUT).max(self.handshake_timeout_min);
@@ -172,13 +174,14 @@ impl Connector {
                     // The session was renewed, but has no ephemeral node.
                     Err(error) if error.kind == ErrorKind::NoNode => Some(sent),
                     Err(error) if failover::is_transient(&error) => return None,
+                    // Another attempt would be rejected too.
                     Err(_) => None,
                 };
                 Some(Alternative { member, renewed_at })
             };
-            // Behind one address, an attempt can reach the slow member again. So the next does not wait for it.
+            // Behind one address, an attempt can reach the slow member again. The next attempt does not wait for it.
             let mut attempts = FuturesUnordered::new();
-            let mut starts = tokio::time::interval(session_timeout / 10);
+            let mut starts = tokio::time::interval(session_timeout / RENEWALS_PER_TIMEOUT);
             starts.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
@@ -236,19 +239,20 @@ async fn handshake(
         Some(server_frame::Greeting::Connected(connected)) => {
             Ok(Connection { member, outbound, inbound, connected, connect_sent_at })
         }
-        Some(server_frame::Greeting::Refused(detail)) => Err(Rejection::try_from(detail)
-            .unwrap_or_else(|error| {
-                Rejection::new(
-                    ErrorKind::Unavailable,
-                    format!("the member rejected the session, and its reason could not be decoded: {error}"),
-                )
-            })
-            .into()),
-        None => {
-            Err(Rejection::new(ErrorKind::Unavailable, "the stream ended during the session handshake")
-                .into())
-        }
+        Some(server_frame::Greeting::Refused(detail)) => match Rejection::try_from(detail) {
+            Ok(rejection) => Err(rejection.into()),
+            Err(error) => {
+                let reason =
+                    format!("the member rejected the session, and its reason could not be decoded: {error}");
+                Err(unavailable(&reason).into())
+            }
+        },
+        None => Err(unavailable("the stream ended during the session handshake").into()),
     }
+}
+
+pub(crate) fn unavailable(reason: &str) -> Rejection {
+    Rejection::new(ErrorKind::Unavailable, reason)
 }
 
 /// Converts the gRPC status that ended a session's stream into an error.

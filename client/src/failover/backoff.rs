@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The delay stops doubling after this many failures, which keeps the factor from overflowing.
+const DOUBLINGS_MAX: u32 = 16;
+
 /// The delays between the attempts of one retry loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
@@ -10,8 +13,7 @@ pub struct Backoff {
     failures: u32,
 }
 
-/// Returns the delay after `failures` failed attempts: exponential, with jitter so that clients do not all
-/// retry at once.
+/// Returns the delay after `failures` failed attempts, with the default [`Backoff`].
 pub fn backoff(failures: u32) -> Duration {
     Backoff { failures, ..Backoff::default() }.next_delay()
 }
@@ -32,7 +34,7 @@ impl Backoff {
 
     /// Counts a failure, and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let delay = self.min.saturating_mul(1 << self.failures.min(16)).min(self.max);
+        let delay = self.min.saturating_mul(1 << self.failures.min(DOUBLINGS_MAX)).min(self.max);
         self.failures = self.failures.saturating_add(1);
         delay.mul_f64(0.5 + fastrand::f64() / 2.0)
     }

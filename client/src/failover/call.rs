@@ -103,6 +103,7 @@ struct Attempts {
     /// attempt is rejected.
     may_be_done: bool,
     last_error: Option<Rejection>,
+    /// The bytes received by the attempt that last extended the deadline.
     received_max: u64,
 }
 
@@ -152,7 +153,7 @@ impl Failover {
         }
     }
 
-    /// Resolves when a retryable attempt is overdue and another member has proved to be faster. If the whole
+    /// Resolves when a retryable attempt is overdue and another member has responded sooner. If the whole
     /// cluster or the network is slow, moving the request would only discard its response.
     async fn better_member(&self, attempts: &Attempts, attempt: &Attempt) -> Connection {
         let mut excluded = attempts.unimplemented.clone();
@@ -197,6 +198,7 @@ impl Failover {
         };
         let is_rejected_write =
             attempts.retry != Retry::Read && attempts.last_error.is_some() && !attempts.may_be_done;
+        // Abandoning this attempt would turn a definite rejection into an unknown outcome.
         let timeout = if is_rejected_write {
             attempts.timeouts.total.max(WRITE_RETRY_TIMEOUT_MIN)
         } else {
@@ -223,6 +225,7 @@ impl Failover {
                 Rejection::new(ErrorKind::OutcomeUnknown, detail)
             }
         };
+        // During a rolling upgrade, another member may implement the request.
         if error.kind == ErrorKind::Unimplemented && attempts.unimplemented.len() + 1 < self.targets.len() {
             attempts.unimplemented.push(attempt.connection.index);
             attempts.last_error = Some(error);
@@ -235,6 +238,7 @@ impl Failover {
             self.abandon(&attempt.connection);
         }
         let received = attempt.connection.traffic.received() - attempt.received_before;
+        // The timeouts limit only inactivity, so an attempt that got further than earlier ones extends the deadline.
         if received >= attempts.received_max + PROGRESS_MIN {
             attempts.received_max = received;
             attempts.deadline = Instant::now() + attempts.timeouts.total.saturating_sub(stalled_for);
@@ -284,7 +288,9 @@ impl Attempts {
 
     fn give_up(&self, error: Rejection) -> CallError {
         let kind = match error.kind {
+            // A read has no effect that could be unknown.
             ErrorKind::OutcomeUnknown if self.retry == Retry::Read => ErrorKind::Unavailable,
+            // A retryable error would tell the caller that the write was not applied.
             kind if self.may_be_done && kind.is_retryable() => ErrorKind::OutcomeUnknown,
             kind => kind,
         };

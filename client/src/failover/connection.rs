@@ -28,6 +28,12 @@ const PROGRESS_MIN: u64 = 256;
 /// The timeout of HTTP/2 pings. It is effectively disabled, because [`Socket`] detects a dead member much
 /// earlier.
 const PING_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The number of pings in one keep-alive timeout, on a connection that is otherwise idle.
+const PINGS_PER_TIMEOUT: u32 = 3;
+/// The HTTP/2 flow control window for the responses of one stream.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// The same for a whole connection. It is larger, so that one unread stream does not block the others.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A configured member endpoint, with the settings for connecting to it.
 #[derive(Clone, Debug)]
@@ -61,9 +67,9 @@ impl Target {
             // The connect timeout is doubled, because name resolution and the TLS handshake take several
             // round trips.
             .connect_timeout(keep_alive_timeout * 2)
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(8 << 20)
-            .http2_keep_alive_interval(keep_alive_timeout / 3)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_keep_alive_interval(keep_alive_timeout / PINGS_PER_TIMEOUT)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
         tls.apply(&endpoint)?;
@@ -75,7 +81,8 @@ impl Target {
     /// socket open.
     pub(super) fn expect_heartbeats(&mut self, interval: Duration) {
         if interval <= self.keep_alive_timeout * 3 / 4 {
-            let ping_interval = (interval + self.keep_alive_timeout / 7).max(self.keep_alive_timeout / 3);
+            let response_time = self.keep_alive_timeout / 7;
+            let ping_interval = (interval + response_time).max(self.keep_alive_timeout / PINGS_PER_TIMEOUT);
             self.endpoint = self.endpoint.clone().http2_keep_alive_interval(ping_interval);
         }
     }
@@ -89,14 +96,18 @@ impl Target {
         let endpoint = self.tls.apply(&self.endpoint).map_err(|error| failed(&error.to_string(), None))?;
         let traffic = Arc::new(Traffic::default());
         let mut phase = traffic.phase.subscribe();
-        let (target, shared) = (self.clone(), traffic.clone());
+        let target = self.clone();
+        let socket_traffic = traffic.clone();
         // A channel reconnects by itself, with the certificate that it was created with. The member rejects that
         // one once it has expired, so fail instead: the next connection reads the renewed files.
         let may_redial = Arc::new(AtomicBool::new(!self.tls.has_files()));
-        let (redials, mut has_dialed) = (may_redial.clone(), false);
+        let redials = may_redial.clone();
+        let mut has_dialed = false;
         let connector = tower::service_fn(move |_| {
-            let (target, traffic) = (target.clone(), shared.clone());
-            let is_allowed = !std::mem::replace(&mut has_dialed, true) || redials.load(Ordering::Relaxed);
+            let target = target.clone();
+            let traffic = socket_traffic.clone();
+            let is_allowed = !has_dialed || redials.load(Ordering::Relaxed);
+            has_dialed = true;
             async move {
                 if !is_allowed {
                     return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection has closed"));
@@ -126,6 +137,7 @@ impl Target {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
         let mut addresses: Vec<_> = lookup_host((host, port)).await?.collect();
+        // A resolver may return the addresses in any order, and the rotation needs a fixed one.
         addresses.sort_unstable();
         let first = self.dialed.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
@@ -148,6 +160,7 @@ pub async fn connect_any(addresses: Vec<SocketAddr>, limit: Duration) -> io::Res
             Ok(Some(Ok(Err(failed)))) => error = failed,
             Ok(Some(Err(elapsed))) => error = elapsed.into(),
             Ok(None) => return Err(error),
+            // The attempts so far are slow, so start the next one beside them.
             Err(_) => {}
         }
     }

@@ -82,6 +82,7 @@ pub struct Failover {
     order: Vec<usize>,
     last_failed: Option<usize>,
     current: Option<Connection>,
+    /// Whether the latest search failed because a member rejected the client's certificate.
     is_denied: bool,
 }
 
@@ -93,6 +94,7 @@ enum Candidate {
     Syncing(Connection),
     /// The member responds, but has no quorum.
     Stale(Connection),
+    /// The member has a quorum, or has returned an error that every member would return.
     Current(Connection),
 }
 
@@ -139,7 +141,10 @@ impl Failover {
     pub fn abandon(&mut self, connection: &Connection) {
         self.current.take_if(|current| current.index == connection.index);
         self.order.retain(|index| *index != connection.index);
-        self.order.extend((connection.index < self.targets.len()).then_some(connection.index));
+        // The caller may pass a connection of another `Failover`, which has more endpoints.
+        if connection.index < self.targets.len() {
+            self.order.push(connection.index);
+        }
         self.last_failed = Some(connection.index);
     }
 
@@ -167,7 +172,6 @@ impl Failover {
         Ok(self.current.insert(found.map_err(|error| error.cause)?).clone())
     }
 
-    /// Returns whether the latest [`Unreachable`] was caused by a rejection of the client's certificate.
     pub(crate) fn is_denied(&self) -> bool {
         self.is_denied
     }
@@ -193,7 +197,7 @@ impl Failover {
                 (rank, connected.map_or_else(Candidate::Unreachable, Candidate::Syncing))
             }
         };
-        // The first attempt is still in flight, and reports a failure.
+        // A redial never reports a failure, because the endpoint's first attempt is still in flight and may succeed.
         let redial = |rank: usize| {
             connect(rank, Duration::ZERO).then(async |(rank, candidate)| match candidate {
                 Candidate::Unreachable(_) => std::future::pending().await,
@@ -224,11 +228,13 @@ impl Failover {
                 Some((rank, candidate)) = steps.next() => {
                     match &candidate {
                         Candidate::Current(connection) => return Ok(connection.clone()),
+                        // There is no other member to choose, so its quorum needs no check.
                         Candidate::Syncing(connection) if order.len() == 1 => return Ok(connection.clone()),
                         Candidate::Syncing(connection) => steps.push(probe(rank, connection.clone()).boxed()),
                         Candidate::Unreachable(_) => steps.push(connect(rank, backoffs[rank].next_delay()).boxed()),
                         Candidate::Stale(_) | Candidate::Connecting => {}
                     }
+                    // This endpoint is unreachable or has no quorum, so the next one need not wait.
                     if started < order.len() && !matches!(candidate, Candidate::Syncing(_)) {
                         next_start = Instant::now();
                     }
@@ -274,12 +280,15 @@ impl Failover {
     }
 }
 
+/// Checks whether a member that responds has a quorum. `rank` is its position in the search's order.
 async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
     let Err(status) = connection.sync().await else { return (rank, Candidate::Current(connection)) };
     // With TLS 1.3, a client learns that its certificate is rejected only from its first request.
-    let (error, tls) = (classify(&status), crate::tls::explain(&status));
+    let error = classify(&status);
+    let tls = crate::tls::explain(&status);
     if tls.is_some() || is_transient(&error) && !connection.is_open() {
-        let (cause, is_denied) = (Unreachable { reason: error.detail, tls }, crate::tls::is_denial(&status));
+        let cause = Unreachable { reason: error.detail, tls };
+        let is_denied = crate::tls::is_denial(&status);
         return (rank, Candidate::Unreachable(ConnectError { cause, is_denied }));
     }
     // Every member would return a permanent error. Use this one, so that the caller sees the error.

@@ -100,14 +100,15 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A stream whose reads and writes fail once nothing was received for `timeout`, and the member has had most of that time
-/// to respond to something.
+/// A stream whose reads and writes fail once nothing was received for `timeout`. The member also gets three fifths of
+/// `timeout` to respond to the first write since the last read.
 pub(super) struct Socket {
     stream: Box<dyn Stream>,
     traffic: Arc<Traffic>,
     timeout: Duration,
     tick: Pin<Box<Sleep>>,
     received_at_tick: u64,
+    /// How long nothing was received, counted in ticks.
     idle: Duration,
     /// The value of `idle` at the first write since the last read.
     written_at: Option<Duration>,
@@ -115,7 +116,8 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn new(stream: Box<dyn Stream>, traffic: Arc<Traffic>, timeout: Duration) -> Socket {
-        let (tick, received_at_tick) = (Box::pin(sleep(TICK)), traffic.received());
+        let tick = Box::pin(sleep(TICK));
+        let received_at_tick = traffic.received();
         Socket { stream, traffic, timeout, tick, received_at_tick, idle: Duration::ZERO, written_at: None }
     }
 
@@ -203,10 +205,7 @@ impl AsyncWrite for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        self.traffic.phase.send_replace(if self.traffic.received() == 0 {
-            Phase::Failed
-        } else {
-            Phase::Closed
-        });
+        let phase = if self.traffic.received() == 0 { Phase::Failed } else { Phase::Closed };
+        self.traffic.phase.send_replace(phase);
     }
 }

@@ -48,7 +48,9 @@ impl Publisher {
 
 impl Handle {
     pub(crate) fn events(&self) -> impl Stream<Item = SessionEvent> + Unpin + use<> {
-        let (latest, session_id) = (self.state.borrow(), self.session_id());
+        // Subscribe under the lock of the latest value, so that no change falls between the two.
+        let latest = self.state.borrow();
+        let session_id = self.session_id();
         let changes = BroadcastStream::new(self.events.resubscribe()).filter_map(|state| ready(state.ok()));
         stream::iter([*latest]).chain(changes).map(move |state| SessionEvent { state, session_id })
     }

@@ -218,7 +218,8 @@ impl Handle {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Closed(job)) => drop(job.respond.send(Err(self.ended()))),
             Err(mpsc::error::TrySendError::Full(job)) => {
-                let (jobs, shared) = (self.jobs.clone(), self.shared.clone());
+                let jobs = self.jobs.clone();
+                let shared = self.shared.clone();
                 // The spawned task waits at most until the session ends. The cluster then deletes the
                 // ephemeral node anyway.
                 self.runtime.spawn(async move {

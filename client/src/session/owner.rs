@@ -45,7 +45,8 @@ impl SessionOwner {
         SessionOwner { options, state: Mutex::new(State { latest: first, attempt: None, is_closed: false }) }
     }
 
-    /// Returns the latest session, after replacing it if it has expired.
+    /// Returns the latest session, after replacing it if it has expired. `has_registered` says whether the client has
+    /// instances that must move to the new session.
     pub(crate) async fn ensure(self: &Arc<Self>, has_registered: bool) -> Result<Arc<Handle>> {
         let mut outcome = {
             let mut state = locked(&self.state);
@@ -90,8 +91,8 @@ impl SessionOwner {
             publish.send_replace(Some(adopted.clone()));
             if adopted.is_ok() {
                 // Instances and their shards first move to the new session, so that callers never miss them.
-                tokio::time::sleep(if has_registered { grace.max(MOVE_TIME_MIN) } else { Duration::ZERO })
-                    .await;
+                let move_time = if has_registered { grace.max(MOVE_TIME_MIN) } else { Duration::ZERO };
+                tokio::time::sleep(move_time).await;
                 end_in_cluster(&previous, grace).await;
             }
         });

@@ -105,7 +105,7 @@ impl Requests {
         let xid = self.front + self.entries.len() as u64;
         request.xid = xid;
         let mut next_write = None;
-        if request.write_number != 0 {
+        if is_write(&request) {
             debug_assert_eq!(request.write_number, self.next_write_number().0);
             self.writes.push_back(Some(xid));
         } else if order == ReadOrder::Strict {
@@ -126,8 +126,8 @@ impl Requests {
         while self.has_unsent() && bytes < bytes_max {
             let index = usize::try_from(self.next - self.front).expect("a queue index fits in usize");
             if let Some(entry) = &mut self.entries[index] {
-                let number = entry.request.write_number;
-                if number == 0 || number > self.applied {
+                // The member resends the response to an applied write on its own.
+                if !is_write(&entry.request) || entry.request.write_number > self.applied {
                     let size = entry.request.encoded_len();
                     if !taken.is_empty() && bytes + size > bytes_max {
                         break;
@@ -192,6 +192,11 @@ impl Requests {
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry> + '_ {
         self.entries.drain(..).flatten()
     }
+}
+
+/// Returns whether `request` is a write. Write numbers start at 1, and other requests have none.
+pub(super) fn is_write(request: &v1::Request) -> bool {
+    request.write_number != 0
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 //! Invariants:
 //! - a write is resent only with its original number and only in its own session. When the session ends,
 //!   writes in flight fail with `OutcomeUnknown`;
-//! - events are delivered before any response that arrived after them.
+//! - events are delivered before any response that arrived after them;
+//! - a caller may have dropped its future, so a failure to pass it a response is ignored.
 //!
 //! [`Heartbeats`] has the session's deadline, and [`MemberSearch`] decides when to leave a slow member.
 
@@ -22,18 +23,18 @@ use quorate_core::watches::change::WatchEvent;
 use quorate_proto::convert::{SessionReply, read_request, write_request};
 use quorate_proto::v1;
 use quorate_proto::v1::server_message::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::events::Publisher;
 use super::heartbeats::Heartbeats;
 use super::member_search::MemberSearch;
-use super::requests::{Entry, Purpose, Requests};
+use super::requests::{Entry, Purpose, Requests, is_write};
 use super::watches::Watches;
 use super::{
     Control, Handle, Job, JobKind, OnDenial, Outcome, ReadOrder, Response, SessionState, SharedState,
 };
-use crate::connector::{AttemptError, Connection, Connector, stream_error};
+use crate::connector::{AttemptError, Connection, Connector, stream_error, unavailable};
 use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result, rejected};
 use crate::failover::{self, Backoff};
@@ -50,6 +51,12 @@ const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum time that a member gets to resume the session before another one is tried as well.
+const RESUME_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// The session's id until a member has accepted it.
+const NO_SESSION: SessionId = SessionId(0);
+/// The xid of a request until [`Requests::push`] assigns one.
+const XID_UNASSIGNED: u64 = 0;
 
 /// The state of the background task that drives a session.
 #[derive(Debug)]
@@ -78,6 +85,7 @@ struct Task {
     heartbeats: Heartbeats,
     /// Whether a frame has arrived on this connection.
     has_received: bool,
+    /// The last [`Requests::acknowledged`] that was sent on this connection.
     acknowledged_sent: u64,
     /// Whether all client handles were dropped, so that no more requests can arrive.
     closing: bool,
@@ -118,7 +126,7 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         cleanup_backoff: Backoff::default(),
         watches: Watches::default(),
         renewal: Renewal::default(),
-        session: SessionId(0),
+        session: NO_SESSION,
         password: Bytes::new(),
         last_zxid: Zxid(0),
         has_received: false,
@@ -213,6 +221,7 @@ impl Task {
                 count = self.jobs.recv_many(&mut jobs, JOB_BATCH_MAX), if has_capacity && !self.closing => {
                     if count == 0 {
                         self.closing = true;
+                        // No caller waits for the close, so it gets only a short time.
                         if self.is_abandoned() {
                             self.queue_close();
                             deadline.as_mut().reset(self.heartbeats.deadline().min(Instant::now() + CLOSE_TIMEOUT));
@@ -225,24 +234,24 @@ impl Task {
                 Some(control) = self.control.recv() => self.control(control),
                 permit = outbound.reserve(), if self.has_something_to_send() => match permit {
                     Ok(permit) => permit.send(self.next_frame()),
-                    Err(_) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the request stream to the member was closed")),
+                    Err(_) => return ConnectionEnd::Lost(unavailable("the request stream to the member was closed")),
                 },
                 frame = inbound.message() => match frame {
                     Ok(Some(frame)) => if let Err(end) = self.receive(frame) {
                         return end;
                     },
-                    Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the session's stream")),
+                    Ok(None) => return ConnectionEnd::Lost(unavailable("the member ended the session's stream")),
                     Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
                 () = cleanup_timer, if !self.rejected_cleanups.is_empty() && !self.closing => self.retry_cleanups(),
                 _ = heartbeat.tick() => {
                     self.heartbeats.schedule();
                     let renewed = self.renewal.new_in_files(&self.options.credentials);
-                    self.present(renewed);
+                    self.queue_auth(renewed);
                 }
                 () = &mut overdue, if !search.is_running() => {
                     self.heartbeats.schedule();
-                    // The member gets its full time to respond, even if a pause of this process has delayed the heartbeat.
+                    // The member gets its full time, even if a pause of this process has delayed the heartbeat.
                     match self.heartbeats.acknowledgement_overdue_at() {
                         Some(until) if until > Instant::now() => overdue.as_mut().reset(until),
                         _ => search.start(&self.connector, member, self.lease(), self.heartbeats.session_timeout()),
@@ -254,7 +263,7 @@ impl Task {
                     }
                     if search.should_move(member, &alternative, &self.heartbeats) {
                         self.replacement = Some(alternative.member);
-                        return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
+                        return ConnectionEnd::Lost(unavailable("the member did not acknowledge a heartbeat in time"));
                     }
                 }
                 () = &mut deadline => {
@@ -264,6 +273,7 @@ impl Task {
             if self.heartbeats.deadline() != deadline_before {
                 search = MemberSearch::new(member);
                 overdue.as_mut().reset(self.heartbeats.renewal_overdue_at());
+                // Renewals must not extend the time for closing an abandoned session.
                 if !self.is_abandoned() {
                     deadline.as_mut().reset(self.heartbeats.deadline());
                 }
@@ -272,15 +282,10 @@ impl Task {
     }
 
     /// Queues `auth` requests for which no caller waits.
-    fn present(&mut self, credentials: Vec<Credential>) {
+    fn queue_auth(&mut self, credentials: Vec<Credential>) {
         for credential in credentials {
-            let (respond, _) = tokio::sync::oneshot::channel();
-            self.requests.push(
-                auth_request(&credential),
-                respond,
-                Purpose::Auth(credential),
-                ReadOrder::Relaxed,
-            );
+            let request = auth_request(&credential);
+            self.requests.push(request, oneshot::channel().0, Purpose::Auth(credential), ReadOrder::Relaxed);
         }
     }
 
@@ -291,14 +296,15 @@ impl Task {
     /// Tries members until one resumes the session or the session's deadline passes.
     async fn reconnect(&mut self) -> Result<Connection> {
         let mut first_rejected = None;
-        let mut at_deadline = Error::SessionExpired;
+        let mut final_error = Error::SessionExpired;
         loop {
             let left = self.heartbeats.deadline().saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(at_deadline);
+                return Err(final_error);
             }
             let connect_frame = self.connect_frame();
-            let handshake_max = (self.heartbeats.session_timeout() / 3).max(Duration::from_millis(100));
+            // One frozen member must not use up the session's time.
+            let handshake_max = (self.heartbeats.session_timeout() / 3).max(RESUME_TIMEOUT_MIN);
             let first = self.replacement.take();
             let attempt = async {
                 let connection = self.connector.attempt(connect_frame, first, left, handshake_max).await;
@@ -314,31 +320,32 @@ impl Task {
                     return Err(Error::SessionExpired);
                 }
                 Ok(Err(AttemptError { error, .. })) if error.kind == ErrorKind::AuthFailed => {
-                    at_deadline = rejected(error);
-                    if self.shared.rejection.swap(Some(Arc::new(at_deadline.clone()))).is_none() {
-                        tracing::warn!(session = %self.session, error = %at_deadline, "cannot resume the session; retrying");
+                    final_error = rejected(error);
+                    if self.shared.rejection.swap(Some(Arc::new(final_error.clone()))).is_none() {
+                        tracing::warn!(session = %self.session, error = %final_error, "cannot resume the session; retrying");
                     }
                     // A file may still get a valid credential. Any other credential only needs the time to try the
                     // other members.
                     let has_file = self.options.credentials.iter().any(Credential::is_renewable);
                     let rejected_for = first_rejected.get_or_insert_with(Instant::now).elapsed();
                     if !has_file && rejected_for >= RENEWAL_GRACE.min(self.heartbeats.session_timeout() / 5) {
-                        return Err(at_deadline);
+                        return Err(final_error);
                     }
                     self.options.credentials =
                         self.options.credentials.iter().map(Credential::reloaded).collect();
                 }
                 Ok(Err(AttemptError { error, .. })) if ends_session(&error) => return Err(rejected(error)),
                 Ok(Err(AttemptError { error, .. })) => {
-                    at_deadline = Error::SessionExpired;
+                    final_error = Error::SessionExpired;
                     tracing::debug!(session = %self.session, %error, "failed to resume the session")
                 }
-                Err(_) => return Err(at_deadline),
+                Err(_) => return Err(final_error),
             }
         }
     }
 
-    /// Returns whether `failure` has rejected a credential whose file has a new one within `limit`.
+    /// Waits up to `limit` for a new credential in the files, if `failure` has rejected the current one. Returns whether
+    /// one has appeared.
     async fn renews_credentials(&mut self, failure: &AttemptError, limit: Duration) -> bool {
         failure.error.kind == ErrorKind::AuthFailed
             && !failure.is_certificate_denied
@@ -347,7 +354,7 @@ impl Task {
 
     /// Builds the handshake frame that opens or resumes the session.
     fn connect_frame(&self) -> v1::ClientFrame {
-        let resume = (self.session != SessionId(0))
+        let resume = (self.session != NO_SESSION)
             .then(|| v1::ResumeSession { session_id: self.session.0, password: self.password.clone() });
         let timeout = self.options.session_timeout.as_millis();
         v1::ClientFrame {
@@ -370,7 +377,7 @@ impl Task {
     /// resending.
     fn attached(&mut self, connection: &Connection) {
         let connected = &connection.connected;
-        let resumed = self.session != SessionId(0);
+        let resumed = self.session != NO_SESSION;
         self.session = SessionId(connected.session_id);
         self.password = connected.password.clone();
         let timeout = Duration::from_millis(connected.timeout_ms.max(1).into());
@@ -389,7 +396,6 @@ impl Task {
                     // If the old member registered this watch, the registration ended with that connection.
                     self.watches.forget(key);
                 }
-                // The caller may have dropped its future.
                 let _ = entry.respond.send(Err(Error::Overtaken));
             }
             self.watches.reconnected();
@@ -400,6 +406,7 @@ impl Task {
     /// Converts a job into a wire request and queues it.
     fn accept(&mut self, job: Job) {
         let Job { kind, respond } = job;
+        // After `close_after_denial`, the session has ended for its callers, although the task still runs.
         if let Some(error) = self.shared.ended.get().filter(|_| !matches!(kind, JobKind::Close)) {
             return drop(respond.send(Err(error.clone())));
         }
@@ -420,7 +427,7 @@ impl Task {
             }
             JobKind::Close => (self.close_request(), Purpose::Close),
             JobKind::Read(request, consistency, _, None) => {
-                (read_request(0, request, consistency), Purpose::Call)
+                (read_request(XID_UNASSIGNED, request, consistency), Purpose::Call)
             }
             JobKind::Read(mut request, consistency, _, Some(sender)) => {
                 let key = sender.key;
@@ -431,11 +438,11 @@ impl Task {
                     AddWatch { id: own, .. } => *own = id,
                     _ => {}
                 }
-                (read_request(0, request, consistency), Purpose::Watch(key))
+                (read_request(XID_UNASSIGNED, request, consistency), Purpose::Watch(key))
             }
             JobKind::Auth(credential) => {
                 let earlier = self.renewal.without_owner(&self.options.credentials, &credential);
-                self.present(earlier);
+                self.queue_auth(earlier);
                 (Ok(auth_request(&credential)), Purpose::Auth(credential))
             }
         };
@@ -449,7 +456,6 @@ impl Task {
                 drop(respond.send(Err(rejected(error))));
             }
             Ok(request) => self.requests.push(request, respond, purpose, order),
-            // The caller may have dropped its future.
             Err(error) => drop(respond.send(Err(Error::BadArguments(error.to_string())))),
         }
     }
@@ -468,17 +474,18 @@ impl Task {
     /// Queues a close request after all outstanding requests.
     fn queue_close(&mut self) {
         let request = self.close_request().expect("a session may close itself");
-        let (respond, _) = tokio::sync::oneshot::channel();
-        self.requests.push(request, respond, Purpose::Close, ReadOrder::Relaxed);
+        self.requests.push(request, oneshot::channel().0, Purpose::Close, ReadOrder::Relaxed);
     }
 
     /// Closes the session because it may not delete one of its ephemeral nodes, which would otherwise block a
     /// lock for all clients. The session's other users see an expiry before their nodes are deleted.
-    fn withdraw(&mut self) {
-        if self.closing
-            || self.requests.is_close_awaited()
-            || self.shared.ended.set(Error::SessionExpired).is_err()
-        {
+    fn close_after_denial(&mut self) {
+        // The application is closing the session already.
+        if self.closing || self.requests.is_close_awaited() {
+            return;
+        }
+        // An earlier denial has queued the close.
+        if self.shared.ended.set(Error::SessionExpired).is_err() {
             return;
         }
         tracing::warn!(session = %self.session, "closing the session, because it may not delete its own ephemeral node");
@@ -532,11 +539,13 @@ impl Task {
         }));
         let heartbeat = self.heartbeats.take_unsent();
         let acknowledged = self.requests.acknowledged();
-        let has_changed = acknowledged != std::mem::replace(&mut self.acknowledged_sent, acknowledged);
+        let has_changed = acknowledged != self.acknowledged_sent;
+        self.acknowledged_sent = acknowledged;
         v1::ClientFrame {
             connect: None,
             requests,
             heartbeat,
+            // Zero acknowledges nothing new, and takes no space in the frame.
             acknowledged: if has_changed { acknowledged } else { 0 },
             receipt: false,
         }
@@ -568,7 +577,8 @@ impl Task {
     }
 
     fn reply(&mut self, reply: v1::Reply) -> Result<(), ConnectionEnd> {
-        let (xid, number) = (reply.xid, WriteNumber(reply.write_number));
+        let xid = reply.xid;
+        let number = WriteNumber(reply.write_number);
         let (entry, zxid, outcome) = match SessionReply::try_from(reply) {
             Ok(SessionReply::Write { number, reply: WriteReply { zxid, result } }) => {
                 (self.requests.complete_write(number), zxid, result.map(Outcome::Write))
@@ -582,11 +592,11 @@ impl Task {
             }
             Err(error) => {
                 let entry = match number {
+                    // Only writes are numbered.
                     WriteNumber(0) => self.requests.complete(xid),
                     number => self.requests.complete_write(number),
                 };
                 if let Some(entry) = entry {
-                    // The caller may have dropped its future.
                     let _ = entry.respond.send(Err(Error::Protocol(error.to_string())));
                 }
                 return Ok(());
@@ -604,7 +614,7 @@ impl Task {
                     return Ok(());
                 }
                 Err(error) if error.kind == ErrorKind::NoAuth && on_denial == OnDenial::CloseSession => {
-                    self.withdraw()
+                    self.close_after_denial()
                 }
                 _ => self.cleanup_backoff.reset(),
             },
@@ -631,7 +641,6 @@ impl Task {
             Ok(outcome) => Ok(Response { zxid, outcome }),
             Err(error) => Err(Error::Refused { error, zxid }),
         };
-        // The caller may have dropped its future.
         let _ = entry.respond.send(response);
         if closed { Err(ConnectionEnd::Ended(Error::Closed)) } else { Ok(()) }
     }
@@ -670,18 +679,19 @@ impl Task {
         tracing::info!(session = %self.session, %error, "session ended");
         let is_confirmed = self.is_expiry_confirmed || error == Error::Closed;
         let error = self.shared.ended.get_or_init(|| error).clone();
+        // The cluster may still have the session and its locks, so `SessionOwner` ends it there later.
         if !is_confirmed {
             self.shared.unconfirmed.get_or_init(|| self.lease());
         }
         self.jobs.close();
         for entry in self.requests.drain() {
-            let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {
+            let may_be_applied = entry.sent && is_write(&entry.request);
+            let error = match (&entry.purpose, may_be_applied) {
                 // The session is known to have ended, so report the pending close request as successful.
                 (Purpose::Close, true) if is_confirmed => Error::Closed,
                 (_, true) => Error::OutcomeUnknown,
                 (_, false) => error.clone(),
             };
-            // The caller may have dropped its future.
             let _ = entry.respond.send(Err(error));
         }
         for entry in self.rejected_cleanups {

@@ -28,6 +28,8 @@ const REREGISTER_FLAG: u64 = 1 << 63;
 /// The bit that is set in a request id (xid) to mark the SDK's own requests that remove a watch. Their
 /// responses are ignored.
 const REMOVAL_FLAG: u64 = 1 << 62;
+/// The wire id of a watch until it gets one. Assigned ids start at 1.
+const NO_WIRE_ID: u64 = 0;
 
 /// A message from the session task to a watch's listener.
 #[derive(Debug)]
@@ -76,8 +78,9 @@ struct Watch {
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     by_key: HashMap<u64, Watch>,
+    /// The key of each watch by its wire id, which is new for each registration.
     keys: HashMap<u64, u64>,
-    wire_ids: u64,
+    last_wire_id: u64,
     /// The latest transaction whose last change was reported on this connection.
     complete: Zxid,
     /// Internal requests to add or remove watches that have not been sent yet.
@@ -88,11 +91,11 @@ impl Watches {
     /// Adds a watch before its registration request is sent, so that its first events can be routed to it.
     /// Returns the id that identifies the watch in that request and in the server's events.
     pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
-        let (key, position) = (sender.key, sender.since);
+        let key = sender.key;
         let watch = Watch {
+            position: sender.since,
             sender,
-            wire_id: 0,
-            position,
+            wire_id: NO_WIRE_ID,
             is_active: false,
             was_registered: false,
             gap: false,
@@ -115,6 +118,7 @@ impl Watches {
         watch.was_registered = true;
         watch.is_active = !watch.paused;
         watch.position.get_or_insert(Position::after(zxid));
+        // The receiver was dropped while the registration was in flight, so `remove` has deferred the removal.
         if watch.sender.queue.is_closed() {
             self.remove(key);
         }
@@ -142,6 +146,7 @@ impl Watches {
         if !watch.was_registered {
             return;
         }
+        // Pausing has already removed the watch on the member.
         if !watch.paused {
             self.requests.push(removal_request(watch));
         }
@@ -206,8 +211,10 @@ impl Watches {
             }
             Some(error) => {
                 let watch = self.by_key.get_mut(&key).expect("keys and by_key hold the same watches");
+                // A persistent watch continues from the present, and reports the gap once it is registered.
                 if error.kind == ErrorKind::WatchGap && !watch.sender.kind.is_one_shot() {
-                    (watch.gap, watch.position) = (true, None);
+                    watch.gap = true;
+                    watch.position = None;
                     self.reregister(key);
                 } else {
                     self.deliver(key, WatchMessage::Failed(Error::Refused { error: error.clone(), zxid }));
@@ -226,6 +233,7 @@ impl Watches {
         for wire_id in &event.watches {
             let Some(key) = self.keys.get(&wire_id.0).copied() else { continue };
             let watch = &self.by_key[&key];
+            // The listener has this event already, or has asked only for later ones.
             if watch.position.is_some_and(|reached| position <= reached) {
                 continue;
             }
@@ -261,12 +269,17 @@ impl Watches {
 
     fn deliver(&mut self, key: u64, message: WatchMessage) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
-        let (reached, ends) = match &message {
-            WatchMessage::Event(body) => (Some(body.position), watch.sender.kind.is_one_shot()),
-            WatchMessage::Gap(position) => (Some(*position), false),
-            WatchMessage::Paused => (None, false),
-            WatchMessage::Failed(_) => (None, true),
+        let reached = match &message {
+            WatchMessage::Event(body) => Some(body.position),
+            WatchMessage::Gap(position) => Some(*position),
+            WatchMessage::Paused | WatchMessage::Failed(_) => None,
         };
+        let ends = match &message {
+            WatchMessage::Event(_) => watch.sender.kind.is_one_shot(),
+            WatchMessage::Gap(_) | WatchMessage::Paused => false,
+            WatchMessage::Failed(_) => true,
+        };
+        // The last slot is reserved for `Paused`, or for the watch's last message.
         if !ends && watch.sender.queue.capacity() <= 1 {
             // The listener's queue is full, so pause the watch by removing it on the member. The listener
             // resumes the watch after catching up.
@@ -290,6 +303,7 @@ impl Watches {
         watch.position = reached.or(watch.position);
         watch.gap = false;
         if ends {
+            // The member removes a one-shot watch by itself when it fires.
             if !watch.sender.kind.is_one_shot() && watch.is_active {
                 self.requests.push(removal_request(watch));
             }
@@ -313,13 +327,13 @@ impl Watches {
     }
 
     fn assign_wire_id(&mut self, key: u64) -> u64 {
-        self.wire_ids += 1;
+        self.last_wire_id += 1;
         if let Some(watch) = self.by_key.get_mut(&key) {
             self.keys.remove(&watch.wire_id);
-            watch.wire_id = self.wire_ids;
-            self.keys.insert(self.wire_ids, key);
+            watch.wire_id = self.last_wire_id;
+            self.keys.insert(self.last_wire_id, key);
         }
-        self.wire_ids
+        self.last_wire_id
     }
 }
 

@@ -233,7 +233,7 @@ impl<'a> Driver<'a> {
         Some(self.last_revoked + interval)
     }
 
-    /// Ends the queue nodes that were deleted, and those whose leases were released, have lapsed or are overdue.
+    /// Gives up the queue nodes that were deleted, and those whose leases were released, have lapsed or are overdue.
     fn end_leases(&mut self, view: &View, now: Instant) {
         let timeout = self.writer.options.revocation_timeout;
         for (queue, own) in &mut self.nodes {

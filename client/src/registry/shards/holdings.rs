@@ -128,8 +128,8 @@ impl Holdings {
         self.publish(ShardEvent::Revoked(lease.clone()));
     }
 
-    /// Returns which requests for shards wait for confirmations, and when that changes by itself. An application confirms
-    /// shards by reading events, but is free to use only lookups, and must then get its shards too.
+    /// Returns which requests for shards wait for confirmations, and when that changes by itself. An application
+    /// confirms shards by reading events, but is free to use only lookups, and must then get its shards too.
     pub(super) fn pacing(&self, now: Instant) -> (Pacing, Option<Instant>) {
         let state = self.read();
         if self.confirms_explicitly || state.events.is_empty() {

@@ -17,7 +17,7 @@ use crate::registry::{Registry, ServiceFollower, ServiceName, View, follower};
 use crate::transaction::Transaction;
 use crate::{AclEntry, CreateMode, WriteResult};
 
-/// The instance's node in the queue of a shard.
+/// The instance's node in a [`Queue`].
 #[derive(Clone)]
 pub(super) struct QueueNode {
     pub(super) queue: Queue,
@@ -110,8 +110,8 @@ impl Writer {
         Ok(Written { zxid: committed.zxid, nodes: nodes.collect() })
     }
 
-    /// Deletes and returns the queue nodes of this instance's earlier sessions. After an outage, the cluster would keep
-    /// them for another session timeout.
+    /// Deletes and returns the queue nodes of this instance's earlier sessions. After an outage, the cluster would
+    /// keep them for another session timeout.
     pub(super) async fn delete_abandoned(&self, view: Arc<View>) -> Vec<QueueNode> {
         let mut abandoned = Vec::new();
         for (queue, node) in view.table.all_claims() {
