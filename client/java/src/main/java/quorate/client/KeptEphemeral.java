@@ -22,7 +22,7 @@ import quorate.client.v1.Stat;
 public final class KeptEphemeral implements AutoCloseable {
   private final Nodes nodes;
   private final String path;
-  private final Keeper<Ephemeral> keeper;
+  private final Reacquirer<Ephemeral> reacquirer;
   /** Orders the writes of the value, so that the last one is what a new node gets too. */
   private final ReentrantLock writing = new ReentrantLock();
   private volatile Create request;
@@ -33,7 +33,7 @@ public final class KeptEphemeral implements AutoCloseable {
     this.nodes = nodes;
     this.path = path;
     request = nodes.creation(path, data, CreateMode.CREATE_MODE_EPHEMERAL);
-    keeper = startAfterPredecessor();
+    reacquirer = startAfterPredecessor();
   }
 
   /**
@@ -62,27 +62,27 @@ public final class KeptEphemeral implements AutoCloseable {
 
   /** Returns the node, while it is known to exist. */
   public Optional<Ephemeral> current() {
-    return keeper.held();
+    return reacquirer.held();
   }
 
   /** Returns the error that keeps the node from being renewed or created again. */
   public Optional<QuorateException> fault() {
-    return keeper.fault();
+    return reacquirer.fault();
   }
 
   /** Deletes the node, as {@link LeasedNode#close} does. */
   @Override
   public void close() {
-    keeper.close();
+    reacquirer.close();
   }
 
   /** After a crash, the node of the previous process stays until that process's session expires. */
-  private Keeper<Ephemeral> startAfterPredecessor() {
+  private Reacquirer<Ephemeral> startAfterPredecessor() {
     Deadline deadline = Waits.after(nodes.session.ttl().multipliedBy(6).dividedBy(5));
     Supplier<Ephemeral> factory = () -> new Ephemeral(nodes, () -> claimed = request);
     for (int failures = 0; ; failures++) {
       try {
-        return new Keeper<>(nodes.session.calls, "the ephemeral node " + path, factory, this::onCreated);
+        return new Reacquirer<>(nodes.session.calls, "the ephemeral node " + path, factory, this::onCreated);
       } catch (QuorateException error) {
         if (error.kind() != Kind.NODE_EXISTS || deadline.isExpired() || !canExpire()) {
           throw error;

@@ -33,23 +33,23 @@ public final class LeaderLoop implements AutoCloseable {
     void run(Lock leadership) throws Exception;
   }
 
-  private final Keeper<Lock> keeper;
+  private final Reacquirer<Lock> reacquirer;
   /** Why the last job could not start, or null. */
   private volatile QuorateException startFailure;
 
   LeaderLoop(Calls calls, String path, Supplier<Lock> candidates, Job job) {
-    keeper = new Keeper<>(calls, "the candidate of " + path, candidates,
+    reacquirer = new Reacquirer<>(calls, "the candidate of " + path, candidates,
         leadership -> startJob(path, leadership, job).thenCompose(returned -> calls.loop.delay(PAUSE)));
   }
 
   /** Returns whether this candidate leads. */
   public boolean isLeader() {
-    return keeper.held().isPresent();
+    return reacquirer.held().isPresent();
   }
 
   /** Returns the error from which the candidate is trying to recover. */
   public Optional<QuorateException> fault() {
-    return keeper.fault().or(() -> Optional.ofNullable(startFailure));
+    return reacquirer.fault().or(() -> Optional.ofNullable(startFailure));
   }
 
   /**
@@ -58,7 +58,7 @@ public final class LeaderLoop implements AutoCloseable {
    */
   @Override
   public void close() {
-    keeper.close();
+    reacquirer.close();
   }
 
   private CompletableFuture<Void> startJob(String path, Lock leadership, Job job) {

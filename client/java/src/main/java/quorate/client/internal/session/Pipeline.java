@@ -111,7 +111,7 @@ final class Pipeline {
       return;
     }
     acknowledged = Math.max(acknowledged, reply.getWriteNumber());
-    land(operation);
+    onNoLongerInFlight(operation);
     if (!reply.hasError()) {
       operation.result.complete(reply);
       return;
@@ -123,7 +123,7 @@ final class Pipeline {
       return;
     }
     onRetry.accept(error);
-    operation.hinder(error);
+    operation.recordError(error);
     operation.retryAt = now + Retries.backOff(operation.failures++, random).toNanos();
     delayed.add(operation);
   }
@@ -161,7 +161,7 @@ final class Pipeline {
       Operation overdue = timed.iterator().next();
       timed.remove(overdue);
       if (fault != null) {
-        overdue.hinder(fault);
+        overdue.recordError(fault);
       }
       overdue.timeOut();
     }
@@ -189,7 +189,7 @@ final class Pipeline {
   private void requeue(Predicate<Operation> filter) {
     var recalled = inFlight.values().stream().filter(filter).toList();
     inFlight.values().removeIf(filter);
-    recalled.forEach(this::land);
+    recalled.forEach(this::onNoLongerInFlight);
     var later = List.copyOf(queued);
     queued.clear();
     recalled.forEach(this::enqueue);
@@ -202,7 +202,7 @@ final class Pipeline {
     }
   }
 
-  private void land(Operation operation) {
+  private void onNoLongerInFlight(Operation operation) {
     bytesInFlight -= operation.request.getSerializedSize();
     operation.mayHaveApplied = false;
   }

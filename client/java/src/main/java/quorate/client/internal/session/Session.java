@@ -36,9 +36,9 @@ public final class Session {
   /** gRPC's flow control is replenished after this many frames. */
   private static final int FRAME_CREDIT = 16;
   /** A connection that delivers this much between two frames is carrying a large one. */
-  private static final int BUSY_BYTES = 16 << 10;
+  private static final int LARGE_FRAME_BYTES = 16 << 10;
   /** An overloaded member is asked this often before the next one, which most limits affect too. */
-  private static final int REFUSALS_PER_MEMBER = 8;
+  private static final int REJECTIONS_PER_MEMBER = 8;
 
   public final Calls calls;
   public final ClaimTable claims;
@@ -56,8 +56,8 @@ public final class Session {
   private long bytesAtFrame;
   private boolean isSeeking;
   /** Whether the member has sent nothing for a while. It may only be pausing, so the client seeks before it leaves. */
-  private boolean isSilent;
-  private int refusals;
+  private boolean isUnresponsive;
+  private int rejections;
   private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
   private Future<?> release = extension;
   private Future<?> timer = extension;
@@ -104,7 +104,7 @@ public final class Session {
 
   /** Returns how long the application may take to stop, before the client releases what it has lost. */
   public Duration timeToStop() {
-    return state.margin();
+    return state.timeToStop();
   }
 
   /** Returns how long the session is certain to last. All holders learn of a lapse before it is renewed again. */
@@ -222,7 +222,7 @@ public final class Session {
     bytesAtFrame = connection.receivedBytes();
     state.onFrame(frame, now());
     if (frame.hasConnected()) {
-      refusals = 0;
+      rejections = 0;
       readOnly = connected.hasReadOnly() ? Errors.from(connected.getReadOnly(), 0) : null;
       connection.onServing();
     } else if (state.isStable()) {
@@ -238,10 +238,10 @@ public final class Session {
       open();
     } else if (error.kind() == Kind.UNIMPLEMENTED) {
       connection.replace(Errors.tooOld("this library needs cluster version 8"));
-    } else if (error.kind() == Kind.OVERLOADED && ++refusals % REFUSALS_PER_MEMBER != 0) {
+    } else if (error.kind() == Kind.OVERLOADED && ++rejections % REJECTIONS_PER_MEMBER != 0) {
       calls.retryLog.report(error);
-      connection.onRefused(error);
-      calls.loop.schedule(Retries.backOff(refusals), unlessDetached(this::open));
+      connection.onRejected(error);
+      calls.loop.schedule(Retries.backOff(rejections), unlessDetached(this::open));
     } else {
       // A member that cannot attach the session may still be renewing it.
       calls.loop.atMost(timeToStop(), extension).thenRun(unlessDetached(() -> connection.replace(error)));
@@ -250,7 +250,7 @@ public final class Session {
 
   private void detach(QuorateException reason) {
     generation++;
-    isSilent = false;
+    isUnresponsive = false;
     stopSeeking();
     if (stream != null) {
       stream.cancel();
@@ -293,25 +293,25 @@ public final class Session {
     if (now >= state.checkAt()) {
       releaseBesideStream();
       state.onChecking();
-      Runnable onSilent = unlessDetached(this::onSilent);
-      connection.check(ttl(), state.pipeline::uploadTime, onSilent, unlessDetached(this::onHealthy));
+      Runnable onUnresponsive = unlessDetached(this::onUnresponsive);
+      connection.check(ttl(), state.pipeline::uploadTime, onUnresponsive, unlessDetached(this::onHealthy));
     }
   }
 
-  private void onSilent() {
-    isSilent = true;
+  private void onUnresponsive() {
+    isUnresponsive = true;
     wake();
   }
 
   private void onHealthy() {
-    isSilent = false;
+    isUnresponsive = false;
     state.onHealthy(now());
     wake();
   }
 
   /** A health check cannot show that renewals have stopped, because a member may be slow to notice a partition. */
   private void seekIfOverdue(long now) {
-    if (now < state.seekAt() && !isSilent) {
+    if (now < state.seekAt() && !isUnresponsive) {
       stopSeeking();
     } else if (!isSeeking) {
       isSeeking = true;
@@ -329,9 +329,9 @@ public final class Session {
   /** Stays during a large transfer, which a new stream would start again, and so might never finish. */
   private boolean shouldMove() {
     isSeeking = false;
-    isSilent = false;
+    isUnresponsive = false;
     boolean isSending = state.onSought(now());
-    boolean isReceiving = connection.receivedBytes() - bytesAtFrame >= BUSY_BYTES;
+    boolean isReceiving = connection.receivedBytes() - bytesAtFrame >= LARGE_FRAME_BYTES;
     bytesAtFrame = connection.receivedBytes();
     wake();
     return !isSending && !isReceiving;

@@ -32,9 +32,9 @@ final class SessionState {
   /** A restored cluster waits at most this long for earlier holders, so no renewal may promise more. */
   private static final long VALIDITY_MAX = Duration.ofSeconds(30).toNanos();
   /** How late a response may be before the client probes its member. */
-  private static final long LATE = Duration.ofMillis(400).toNanos();
+  private static final long RESPONSE_DELAY_MAX = Duration.ofMillis(400).toNanos();
   /** How long a stream may owe an acknowledgement although the session is renewed beside it. */
-  private static final long STALLED = Duration.ofSeconds(10).toNanos();
+  private static final long STALL_TIMEOUT = Duration.ofSeconds(10).toNanos();
 
   enum Phase { DETACHED, CONNECTING, ATTACHED, READ_ONLY }
 
@@ -47,7 +47,7 @@ final class SessionState {
   private volatile Lease lease;
   /** 0 once the validity has lapsed. */
   private volatile long validUntil;
-  private boolean isCredentialRefused;
+  private boolean isCredentialRejected;
   /** Whether the member waits to learn that its last frame has arrived. */
   private boolean owesReceipt;
   private long lastZxid;
@@ -86,7 +86,7 @@ final class SessionState {
 
   /** Returns the lease, unless the client's credential is refused, in which case it must lose its locks. */
   Optional<Lease> renewableLease() {
-    return lease().filter(open -> !isCredentialRefused);
+    return lease().filter(open -> !isCredentialRejected);
   }
 
   /** Returns the TTL that the cluster has granted, or else the requested one. */
@@ -96,7 +96,7 @@ final class SessionState {
   }
 
   /** Returns the tenth of the TTL that lies between the end of the validity and the earliest expiry. */
-  Duration margin() {
+  Duration timeToStop() {
     return ttl().dividedBy(10);
   }
 
@@ -174,7 +174,7 @@ final class SessionState {
       } else if (message.hasHeartbeat() && message.getHeartbeat().getSequence() == heartbeatSequence) {
         lastZxid = Math.max(lastZxid, message.getHeartbeat().getZxid());
         watches.onHeartbeat(message.getHeartbeat().getDeliveredThrough());
-        wasPrompt = now - heartbeatSentAt < LATE;
+        wasPrompt = now - heartbeatSentAt < RESPONSE_DELAY_MAX;
         onAcknowledged(now);
       }
     }
@@ -186,7 +186,7 @@ final class SessionState {
     heartbeatSentAt = NEVER;
     wasPrompt = false;
     owesReceipt = false;
-    isCredentialRefused |= reason.kind() == Kind.AUTH_FAILED;
+    isCredentialRejected |= reason.kind() == Kind.AUTH_FAILED;
     watches.onDetached(reason);
     pipeline.onDetached();
   }
@@ -220,7 +220,7 @@ final class SessionState {
     if (phase == Phase.ATTACHED) {
       oldest = Math.min(oldest, Math.min(pipeline.waitingSince(), claims.waitingSince()));
     }
-    return Math.max(oldest, checkedAt) + LATE;
+    return Math.max(oldest, checkedAt) + RESPONSE_DELAY_MAX;
   }
 
   void onChecking() {
@@ -233,7 +233,7 @@ final class SessionState {
 
   /** Returns when to look for a better member, even if this one passes its health checks. */
   long seekAt() {
-    long stalledAt = Math.max(heartbeatSentAt, soughtAt) + STALLED;
+    long stalledAt = Math.max(heartbeatSentAt, soughtAt) + STALL_TIMEOUT;
     // Without a valid session, no lock is at stake, and a move would only restart a slow attempt to attach.
     if (heartbeatSentAt >= validUntil && phase == Phase.CONNECTING) {
       return stalledAt;
@@ -247,15 +247,16 @@ final class SessionState {
   boolean onSought(long now) {
     soughtAt = now;
     // A few small requests explain no delay.
-    return pipeline.uploadTime().toNanos() > Math.max(LATE, now - Math.max(respondedAt, pipeline.waitingSince()));
+    long delay = now - Math.max(respondedAt, pipeline.waitingSince());
+    return pipeline.uploadTime().toNanos() > Math.max(RESPONSE_DELAY_MAX, delay);
   }
 
   /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */
   long extensionAt() {
-    if (!claims.hasSent() || isCredentialRefused) {
+    if (!claims.hasSent() || isCredentialRejected) {
       return NEVER;
     }
-    return Math.max(heartbeatDueAt, extendedAt) + margin().toNanos();
+    return Math.max(heartbeatDueAt, extendedAt) + timeToStop().toNanos();
   }
 
   void onExtending(long now) {
@@ -276,7 +277,7 @@ final class SessionState {
   }
 
   private void onConnected(Connected connected, long now) {
-    isCredentialRefused = false;
+    isCredentialRejected = false;
     checkedAt = Math.max(checkedAt, now);
     if (connected.hasReadOnly()) {
       phase = Phase.READ_ONLY;

@@ -75,7 +75,7 @@ public final class WatchTable {
   private final Consumer<Operation> requests;
   private final Map<Long, Entry> registered = new LinkedHashMap<>();
   private final Set<Entry> unregistered = new LinkedHashSet<>();
-  private final Set<Operation> unanswered = new HashSet<>();
+  private final Set<Operation> awaitingReply = new HashSet<>();
   /** The watches that the current frame has changed. */
   private final List<Entry> touched = new ArrayList<>();
   private boolean isAttached;
@@ -115,7 +115,7 @@ public final class WatchTable {
       unregistered.add(entry);
       entry.onInterrupted(reason);
     }
-    List.copyOf(unanswered).forEach(operation -> operation.giveUp(reason));
+    List.copyOf(awaitingReply).forEach(operation -> operation.giveUp(reason));
   }
 
   /** Ends all watches of a detached table, because their positions belong to another cluster's history. */
@@ -155,7 +155,7 @@ public final class WatchTable {
   }
 
   private void restore() {
-    while (isAttached && unanswered.size() < RESTORING_MAX && !unregistered.isEmpty()) {
+    while (isAttached && awaitingReply.size() < RESTORING_MAX && !unregistered.isEmpty()) {
       Entry entry = unregistered.iterator().next();
       unregistered.remove(entry);
       register(entry);
@@ -202,9 +202,9 @@ public final class WatchTable {
 
   private Operation send(Request.Builder request) {
     var operation = new Operation(request);
-    unanswered.add(operation);
+    awaitingReply.add(operation);
     operation.result.whenComplete((reply, error) -> {
-      unanswered.remove(operation);
+      awaitingReply.remove(operation);
       restore();
     });
     requests.accept(operation);

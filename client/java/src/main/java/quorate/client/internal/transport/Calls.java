@@ -99,7 +99,7 @@ public final class Calls {
           giveUp(error);
           return;
         }
-        hinder(error);
+        recordError(error);
         retryLog.report(error);
         connection.backOff(failures++, () -> send(request));
       });

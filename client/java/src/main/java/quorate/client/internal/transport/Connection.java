@@ -40,7 +40,7 @@ public final class Connection {
   private static final int SILENCES_PER_TTL = 5;
   private static final Duration SILENCE_MIN = Duration.ofSeconds(1);
   private static final Duration SILENCE_MAX = Duration.ofSeconds(8);
-  private static final Set<MethodDescriptor<?, ?>> UPKEEP =
+  private static final Set<MethodDescriptor<?, ?>> SESSION_METHODS =
       Set.of(SessionGrpc.getOpenMethod(), LocksGrpc.getExtendMethod(), LocksGrpc.getReleaseMethod());
 
   /** Completes when a member first serves the client, and fails if its settings are wrong. */
@@ -109,12 +109,12 @@ public final class Connection {
   }
 
   /**
-   * Checks the member's health, and replaces the channel unless it is good. {@code onSilent} runs if the member is
-   * silent for long enough to {@link #seek} another, although the TTL allows for more.
+   * Checks the member's health, and replaces the channel unless it is good. {@code onUnresponsive} runs if the
+   * member sends nothing for long enough to {@link #seek} another, although the TTL allows for more.
    */
-  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onSilent, Runnable onHealthy) {
+  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onUnresponsive, Runnable onHealthy) {
     ManagedChannel checked = channel;
-    health.run(checked, timeoutFor(ttl), uploadTime, onSilent).then(serving -> onHealthy.run(), error -> {
+    health.run(checked, timeoutFor(ttl), uploadTime, onUnresponsive).then(serving -> onHealthy.run(), error -> {
       if (channel == checked) {
         replace(error);
       }
@@ -127,10 +127,10 @@ public final class Connection {
    * {@code onRenewing} is called as each renewal is sent, and its result if that succeeds.
    */
   public void seek(Optional<Lease> lease, Duration ttl, Supplier<Runnable> onRenewing, BooleanSupplier shouldMove) {
-    Function<Channel, CompletableFuture<?>> prove = other -> lease.isEmpty()
+    Function<Channel, CompletableFuture<?>> verify = other -> lease.isEmpty()
         ? CompletableFuture.completedFuture(null)
         : renew(other, lease.get(), ttl, onRenewing.get());
-    dialer.start(Duration.ZERO, prove, found -> {
+    dialer.start(Duration.ZERO, verify, found -> {
       if (shouldMove.getAsBoolean()) {
         record(new QuorateException(Kind.UNAVAILABLE, "the member does not renew the session"));
         drop(ConnectionState.RECONNECTING);
@@ -154,7 +154,7 @@ public final class Connection {
     int limit = onMessage == null ? CALLS_MAX : STREAMS_MAX;
     if (channel == null) {
       rpc.giveUp(fault);
-    } else if (openCalls >= limit && !UPKEEP.contains(method)) {
+    } else if (openCalls >= limit && !SESSION_METHODS.contains(method)) {
       rpc.giveUp(new QuorateException(Kind.OVERLOADED, "the client has reached its limit of " + limit + " open calls"));
     } else {
       ManagedChannel used = channel;
@@ -189,7 +189,7 @@ public final class Connection {
   }
 
   /** Records that the member does not attach the session for now. Other calls can still use the channel. */
-  public void onRefused(QuorateException reason) {
+  public void onRejected(QuorateException reason) {
     record(reason);
     enter(ConnectionState.RECONNECTING);
   }

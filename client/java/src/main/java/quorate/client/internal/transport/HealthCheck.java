@@ -24,7 +24,7 @@ final class HealthCheck {
   private static final Duration SLOW_LINK_MEMORY = Duration.ofMinutes(1);
   private static final int DOUBLINGS_MAX = 2;
 
-  private record Probe(Pending<Void> check, Duration timeout, Supplier<Duration> uploadTime, Runnable onSilent) {}
+  private record Probe(Pending<Void> check, Duration timeout, Supplier<Duration> uploadTime, Runnable onUnresponsive) {}
 
   private final Loop loop;
   private final MemberDialer dialer;
@@ -41,8 +41,9 @@ final class HealthCheck {
    * Gives a live member something to send. The result fails if the member cannot serve sessions, or sends nothing for
    * the timeout. The response itself may wait behind data for as long as any bytes arrive.
    */
-  Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime, Runnable onSilent) {
-    var probe = new Probe(dialer.probe(channel, null), timeout.multipliedBy(1L << doublings), uploadTime, onSilent);
+  Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime, Runnable onUnresponsive) {
+    Pending<Void> check = dialer.probe(channel, null);
+    var probe = new Probe(check, timeout.multipliedBy(1L << doublings), uploadTime, onUnresponsive);
     sample(probe, Duration.ZERO);
     return probe.check;
   }
@@ -65,7 +66,7 @@ final class HealthCheck {
         return;
       }
       if (total.equals(SUSPICIOUS_SILENCE)) {
-        probe.onSilent.run();
+        probe.onUnresponsive.run();
       }
       sample(probe, total);
     });

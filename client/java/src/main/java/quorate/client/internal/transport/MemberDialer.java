@@ -72,10 +72,10 @@ public final class MemberDialer {
   }
 
   /**
-   * Dials until a member serves and passes {@code prove}, and reports each failure on the way. This ends an earlier
+   * Dials until a member serves and passes {@code verify}, and reports each failure on the way. This ends an earlier
    * search.
    */
-  void start(Duration delay, Function<Channel, CompletableFuture<?>> prove, Consumer<Found> onFound,
+  void start(Duration delay, Function<Channel, CompletableFuture<?>> verify, Consumer<Found> onFound,
       Consumer<QuorateException> onFailure) {
     stop();
     // A TLS handshake can block the I/O thread, and must not delay the report of a lost lock.
@@ -85,7 +85,7 @@ public final class MemberDialer {
     if (addresses.remove(used)) {
       addresses.add(used);
     }
-    search = new Search(prove, onFound, onFailure);
+    search = new Search(verify, onFound, onFailure);
     search.dialAfter(delay);
   }
 
@@ -183,7 +183,7 @@ public final class MemberDialer {
 
   /** The attempts to find one member. */
   private final class Search {
-    private final Function<Channel, CompletableFuture<?>> prove;
+    private final Function<Channel, CompletableFuture<?>> verify;
     private final Consumer<Found> onFound;
     private final Consumer<QuorateException> onFailure;
     private final Set<ManagedChannel> channels = new HashSet<>();
@@ -192,8 +192,8 @@ public final class MemberDialer {
     private int attempts;
 
     Search(
-        Function<Channel, CompletableFuture<?>> prove, Consumer<Found> onFound, Consumer<QuorateException> onFailure) {
-      this.prove = prove;
+        Function<Channel, CompletableFuture<?>> verify, Consumer<Found> onFound, Consumer<QuorateException> onFailure) {
+      this.verify = verify;
       this.onFound = onFound;
       this.onFailure = onFailure;
     }
@@ -234,7 +234,7 @@ public final class MemberDialer {
       boolean isLong = withLongAttempt.add(address);
       channels.add(channel);
       Deadline deadline = Waits.after(isLong ? LONG_ATTEMPT : SHORT_ATTEMPT);
-      probe(channel, deadline).result.thenCompose(serving -> prove.apply(channel)).whenComplete((proof, error) -> {
+      probe(channel, deadline).result.thenCompose(serving -> verify.apply(channel)).whenComplete((verified, error) -> {
         channels.remove(channel);
         if (error == null && search == this) {
           stop();

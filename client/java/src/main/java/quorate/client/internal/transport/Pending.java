@@ -49,7 +49,7 @@ public class Pending<R> {
   }
 
   /** Records why the request has to wait. A member's rejection explains more than a broken connection. */
-  public final void hinder(QuorateException error) {
+  public final void recordError(QuorateException error) {
     if (lastError == null || lastError.kind() == Kind.UNAVAILABLE || error.kind() != Kind.UNAVAILABLE) {
       lastError = error;
     }

@@ -12,7 +12,7 @@ import quorate.client.internal.transport.Errors;
 import quorate.client.internal.transport.Task;
 
 /** Acquires a lock or an ephemeral node again whenever it has ended. */
-final class Keeper<N extends LeasedNode> {
+final class Reacquirer<N extends LeasedNode> {
   final Task task;
   private final Calls calls;
   private final Supplier<N> factory;
@@ -21,7 +21,7 @@ final class Keeper<N extends LeasedNode> {
   private volatile boolean isClosed;
 
   /** {@code use} gets each grant, and the next attempt waits for its result. */
-  Keeper(Calls calls, String name, Supplier<N> factory, Function<N, CompletableFuture<?>> use) {
+  Reacquirer(Calls calls, String name, Supplier<N> factory, Function<N, CompletableFuture<?>> use) {
     this.calls = calls;
     this.factory = factory;
     this.use = use;
