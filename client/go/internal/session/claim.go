@@ -78,6 +78,7 @@ func (c *Claim) Acquire(ctx context.Context) (ClaimState, error) {
 			err = failure.ErrClosed
 		case state.IsOver():
 			err = failure.FromDetail(state.Notice.Error)
+			// With a token, NO_NODE means that the node existed, and that another client has deleted it.
 			isDeleted := state.Notice.Token != 0 && state.Notice.Error.GetKind() == pb.ErrorKind_ERROR_KIND_NO_NODE
 			if isDeleted || state.Notice.State == sessionpb.Notice_STATE_REVOKED {
 				err = failure.ErrLost
@@ -124,6 +125,7 @@ func (c *Claim) AwaitEnd() error {
 	for {
 		state := c.State()
 		hasExpired := state.Notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_SESSION_EXPIRED
+		// Close ends all claims locally before it has released the session, and their nodes remain until then.
 		if state.Notice.GetState() == sessionpb.Notice_STATE_ENDED && (!hasExpired || d.open.Err() == nil) {
 			return nil
 		}
@@ -137,6 +139,7 @@ func (c *Claim) AwaitEnd() error {
 	}
 }
 
+// raiseIntent moves the intent from HOLD to LEAVE or RELEASE, and never back.
 func (c *Claim) raiseIntent(intent sessionpb.Claim_Intent) {
 	c.change(func() { c.entry.intent = max(c.entry.intent, intent) })
 }

@@ -11,19 +11,23 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// releasesMax is the number of nodes that one call deletes beside the stream.
-const releasesMax = 50
+const (
+	// releasesMax is the number of nodes that one call deletes beside the stream. Each takes a guard and a deletion.
+	releasesMax          = 50
+	operationsPerRelease = 2
+	// unsentXid is the xid of a claim that was never sent.
+	unsentXid = 0
+)
 
 // claimEntry is one claim, from its submission to its last notice.
 type claimEntry struct {
-	// subject is an encoded Claim with only that field.
+	// subject is an encoded Claim in which only the subject is set.
 	subject []byte
 	intent  sessionpb.Claim_Intent
-	// notice is the latest, or nil. onChange is called after each, and when the session is valid again.
+	// notice is the latest one, or nil. onChange is called after each notice, and when the session is valid again.
 	notice   *sessionpb.Notice
 	onChange func()
 
-	// xid is 0 until the claim is sent.
 	xid      uint64
 	isResent bool
 	// deniedSince is when the claim was first sent during its current denial.
@@ -50,7 +54,8 @@ type claimTable struct {
 func (t *claimTable) submit(claim *claimEntry) {
 	switch {
 	case claim.hasEnded():
-	case claim.xid == 0 && claim.intent != sessionpb.Claim_INTENT_HOLD:
+	// The member has never seen the claim, so there is nothing to release.
+	case claim.xid == unsentXid && claim.intent != sessionpb.Claim_INTENT_HOLD:
 		t.end(claim, nil)
 	case claim.queued == nil:
 		claim.queued = t.queue.PushBack(claim)
@@ -60,6 +65,7 @@ func (t *claimTable) submit(claim *claimEntry) {
 // resend puts the claims of earlier streams before the new ones. Those with a known node come first, so that the member
 // gives their nodes to no other claim.
 func (t *claimTable) resend() {
+	// Each claim is pushed to the front, so the loops run in the reverse of the resulting order.
 	newestFirst := slices.Backward(slices.Sorted(maps.Keys(t.sent)))
 	for _, hasNotice := range []bool{false, true} {
 		for _, xid := range newestFirst {
@@ -77,7 +83,7 @@ func (t *claimTable) take(nextXid func() uint64, now time.Time, ttl time.Duratio
 	for size := 0; t.queue.Len() > 0 && size < frameBytes; {
 		claim := t.queue.Front().Value.(*claimEntry)
 		t.dequeue(claim)
-		if claim.xid == 0 {
+		if claim.xid == unsentXid {
 			claim.xid = nextXid()
 			t.sent[claim.xid] = claim
 		}
@@ -89,7 +95,7 @@ func (t *claimTable) take(nextXid func() uint64, now time.Time, ttl time.Duratio
 		}
 		wire := &sessionpb.Claim{
 			Intent: claim.intent, Resent: claim.isResent, Path: claim.notice.GetPath(), Token: claim.notice.GetToken(),
-			// A denial also ends a stream that has watches, so a short one must not count.
+			// Only a denial that has lasted a TTL counts, because even a short one ends a stream that has watches.
 			Denied: claim.isDenied() && now.Sub(claim.deniedSince) >= ttl,
 		}
 		claim.isResent = false
@@ -105,7 +111,7 @@ func (t *claimTable) take(nextXid func() uint64, now time.Time, ttl time.Duratio
 func (t *claimTable) pendingReleases() (operations []*pb.MultiOperation) {
 	for _, claim := range t.sent {
 		path := claim.notice.GetPath()
-		// The deletion of an instance would count as an operator's.
+		// A member would take the deletion of an instance's node for an operator's deregistration.
 		if claim.intent != sessionpb.Claim_INTENT_RELEASE || path == "" || strings.HasPrefix(path, "/quorate/registry/") {
 			continue
 		}
@@ -113,7 +119,7 @@ func (t *claimTable) pendingReleases() (operations []*pb.MultiOperation) {
 		operations = append(operations,
 			&pb.MultiOperation{Operation: &pb.MultiOperation_Guard{Guard: own}},
 			&pb.MultiOperation{Operation: &pb.MultiOperation_Delete{Delete: &pb.Delete{Path: path}}})
-		if len(operations) == 2*releasesMax {
+		if len(operations) == operationsPerRelease*releasesMax {
 			break
 		}
 	}

@@ -15,10 +15,13 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// How long Close tries to end a session without claims, and at least one with claims.
 const (
+	// emptyCloseTimeout is how long Close tries to end a session without claims.
 	emptyCloseTimeout = time.Second
-	closeTimeoutMin   = 2 * time.Second
+	// closeTimeoutMin is the least time that Close tries to end a session with claims.
+	closeTimeoutMin = 2 * time.Second
+	// stopMarginsPerTTL follows from the validity, which ends a tenth of the TTL before the earliest expiry.
+	stopMarginsPerTTL = 10
 )
 
 // Driver gives a client one session from Start to Close, and replaces it when it expires.
@@ -41,7 +44,7 @@ type Driver struct {
 
 	mu      sync.Mutex
 	machine *Machine
-	// period is the latest in which the session was valid, or nil before the first stream.
+	// period is the latest period in which the session was valid, or nil before the first stream.
 	period *Validity
 	// lastError is why the session is not attached.
 	lastError error
@@ -114,7 +117,7 @@ func (d *Driver) TTL() time.Duration {
 }
 
 // StopMargin is the time that the application gets to stop after a loss, before the client lets a successor start.
-func (d *Driver) StopMargin() time.Duration { return d.TTL() / 10 }
+func (d *Driver) StopMargin() time.Duration { return d.TTL() / stopMarginsPerTTL }
 
 // Exchange sends a call once, and waits for its reply.
 func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, error) {
@@ -123,6 +126,7 @@ func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 			d.machine.Submit(&call)
 		}
 	})
+	// The call was not submitted, because the client is closing.
 	if call.Done == nil {
 		return nil, failure.ErrClosed
 	}
@@ -132,6 +136,7 @@ func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 		d.update(func() { d.machine.Abandon(&call) })
 	}
 	switch isDone := async.IsDone(call.Done); {
+	// Abandon has finished a queued call, so this one is in flight and may still take effect.
 	case !isDone && call.Kind == Write:
 		return nil, failure.ErrOutcomeUnknown
 	case !isDone:
@@ -143,7 +148,8 @@ func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 	}
 }
 
-// Close ends the session by a call that needs neither its stream nor a right. The context open must have ended.
+// Close ends the session with Locks.Release, which needs neither a stream nor a permission. The context that was passed
+// to Start must have ended.
 func (d *Driver) Close() {
 	d.stop()
 	d.tasks.Wait()
@@ -182,18 +188,21 @@ func (d *Driver) Expire(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
+// release ends the session in the cluster, and retries until ctx ends.
 func (d *Driver) release(ctx context.Context, lease *pb.Lease) error {
+	if lease == nil {
+		return nil
+	}
 	var delays async.Backoff
-	for lease != nil {
+	for {
 		_, err := pb.NewLocksClient(d.conn).Release(ctx, &pb.ReleaseRequest{Lease: lease})
 		if err == nil {
-			break
+			return nil
 		}
 		if !async.Sleep(ctx, delays.Next()) {
 			return failure.After(ctx.Err(), failure.From(err))
 		}
 	}
-	return nil
 }
 
 // serveStreams serves one stream after another until ctx ends.
@@ -204,6 +213,7 @@ func (d *Driver) serveStreams(ctx context.Context) {
 		began := time.Now()
 		err := serveStream(ctx, d)
 		d.update(d.machine.Detach)
+		// The client has ended the stream itself, so there is no failure to report or to back off from.
 		if err == errCredentialChanged || ctx.Err() != nil {
 			continue
 		}
@@ -250,7 +260,7 @@ func (d *Driver) recordFailure(err *failure.Error) {
 			d.machine.heartbeats.soughtAt = time.Now()
 			return
 		}
-		// Other members would refuse a session for the same reason, and a move would interrupt the client's other streams.
+		// Other members would reject a new session too, and a move would interrupt the client's other streams.
 		if d.machine.identity == nil && !err.Is(failure.ErrUnavailable) {
 			d.machine.heartbeats.soughtAt = time.Now()
 		}
@@ -263,7 +273,7 @@ func (d *Driver) recordFailure(err *failure.Error) {
 	})
 }
 
-// update changes the state under the mutex, and has the result sent.
+// update changes the state under the mutex, and wakes the goroutine that sends frames.
 func (d *Driver) update(change func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

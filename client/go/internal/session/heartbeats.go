@@ -13,7 +13,7 @@ const (
 	heartbeatIntervalMax = 2500 * time.Millisecond
 	// All clients round a heartbeat's time down to one of this many moments in each interval.
 	slotsPerInterval = 5
-	// The acknowledgements of older heartbeats are ignored.
+	// heartbeatsMax is the number of send times that are kept. The acknowledgements of older heartbeats are ignored.
 	heartbeatsMax = 32
 	// validityMax is the longest that a restored cluster waits for the holders of its predecessor's locks.
 	validityMax = 30 * time.Second
@@ -31,7 +31,7 @@ type heartbeats struct {
 	// soughtAt is when the client last found another member, or learned that it need not look for one.
 	soughtAt time.Time
 	dueAt    time.Time
-	// unacknowledged has send times. The last belongs to the number sequence.
+	// unacknowledged has the send times of the heartbeats in flight, oldest first. The last one has the number sequence.
 	unacknowledged []time.Time
 	sequence       uint64
 }
@@ -81,11 +81,12 @@ func (h *heartbeats) take(now time.Time) *sessionpb.Heartbeat {
 	}
 	h.scheduleAfter(now)
 	h.sequence++
-	h.unacknowledged = append(h.unacknowledged[max(0, len(h.unacknowledged)+1-heartbeatsMax):], now)
+	excess := max(0, len(h.unacknowledged)+1-heartbeatsMax)
+	h.unacknowledged = append(h.unacknowledged[excess:], now)
 	return &sessionpb.Heartbeat{Sequence: h.sequence}
 }
 
-// acknowledge also settles the earlier heartbeats, whose acknowledgements may arrive later.
+// acknowledge confirms a heartbeat. It also forgets the earlier ones, whose acknowledgements may arrive later.
 func (h *heartbeats) acknowledge(sequence uint64) {
 	if newer := h.sequence - sequence; newer < uint64(len(h.unacknowledged)) {
 		index := len(h.unacknowledged) - 1 - int(newer)

@@ -49,17 +49,18 @@ type Machine struct {
 
 	// queues is indexed by Kind. Each queued call has a waiting goroutine or an ended watch, which bounds them.
 	queues [Barrier + 1]list.List
-	// lastKind is the Kind of the last call that was sent.
+	// lastKind is the queue that the round robin in takeRequests has visited last.
 	lastKind         Kind
 	barriersInFlight int
-	// writes has the numbers from acknowledged + 1.
+	// writes has the writes in flight. The first one has the number acknowledged + 1.
 	writes        []*Call
 	acknowledged  uint64
 	reads         map[uint64]*Call
 	lastXid       uint64
 	bytesInFlight int
 
-	watches   map[uint64]watchState
+	watches map[uint64]watchState
+	// delivered is the highest delivered_through of this stream's acknowledgements.
 	delivered *pb.Position
 }
 
@@ -133,11 +134,13 @@ func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 	previous := m.heartbeats.acknowledgedAt
 	m.heartbeats.confirmOnStream(sent)
 	m.heartbeats.scheduleAfter(sent)
+	// A read-only stream opens no session, so the other fields mean nothing.
 	if connected.ReadOnly != nil {
 		m.stream = readOnly
 		return true
 	}
 	last := connected.LastAppliedWrite
+	// The cluster must have every write that it has acknowledged, and none that the client has not sent.
 	if last < m.acknowledged || last > m.acknowledged+uint64(len(m.writes)) {
 		return false
 	}
@@ -286,6 +289,7 @@ func (m *Machine) receiveReply(reply *sessionpb.Reply) *pb.ErrorDetail {
 	case reply.WriteNumber == 0:
 		call = m.reads[reply.Xid]
 		delete(m.reads, reply.Xid)
+	// The client has this reply already.
 	case reply.WriteNumber <= m.acknowledged:
 		return nil
 	case reply.WriteNumber == m.acknowledged+1 && len(m.writes) > 0:

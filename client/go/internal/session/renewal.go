@@ -16,13 +16,13 @@ const largeFrameBytes = 16 << 10
 
 // progress says why a stream's acknowledgements may be late although its member works.
 type progress struct {
-	// bytesAtFrame is what the channel had received at the last frame, or when the client last stayed with it.
+	// bytesAtFrame is what the channel had received at the last frame, or at the last call of isBusy.
 	bytesAtFrame int64
 	// delay is how long the stream has owed a response without delivering one.
 	delay time.Duration
 }
 
-// renewBesideStream keeps the claims while large messages delay the heartbeats, or no stream can be attached.
+// renewBesideStream calls Locks.Extend while large messages delay the heartbeats, or no stream can be attached.
 func (d *Driver) renewBesideStream(ctx context.Context) {
 	for ctx.Err() == nil {
 		grace := d.StopMargin()
@@ -54,6 +54,7 @@ func (d *Driver) extend(ctx context.Context, lease *pb.Lease) {
 // confirm records a renewal beside the stream.
 func (d *Driver) confirm(lease *pb.Lease, sent time.Time) {
 	d.update(func() {
+		// The session may have been replaced while the call was in flight.
 		if d.machine.identity.GetSessionId() == lease.SessionId {
 			d.machine.heartbeats.confirm(sent)
 			d.extendValidity()
@@ -79,7 +80,7 @@ func (d *Driver) seekWhenOverdue(ctx context.Context) {
 				d.seek(ctx, current)
 				continue
 			}
-			// A new session can bring the time forward.
+			// Check again soon, because a new session can make the search due earlier.
 			due = time.After(min(wait, d.TTL()/heartbeatsPerTTL))
 		}
 		select {
@@ -90,7 +91,7 @@ func (d *Driver) seekWhenOverdue(ctx context.Context) {
 	}
 }
 
-// seek returns once another member has proved that it reaches a quorum, or the current one has caught up.
+// seek returns once another member has shown that it reaches a quorum, or the current one has caught up.
 func (d *Driver) seek(ctx context.Context, current *transport.Channel) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -106,6 +107,7 @@ func (d *Driver) seek(ctx context.Context, current *transport.Channel) {
 
 	var renewedAt atomic.Pointer[time.Time]
 	verify := func(ctx context.Context, other *transport.Channel) error {
+		// Without a session to renew, the health check has to suffice.
 		if lease == nil {
 			return nil
 		}

@@ -34,8 +34,8 @@ type stream struct {
 	hasSent async.Wakeup
 	// isLate wakes releaseBeside.
 	isLate async.Wakeup
-	// responses counts replies, notices and acknowledgements, under the driver's mutex. Events are no responses, because
-	// they also arrive if only the requests are lost.
+	// responses counts replies, notices and acknowledgements, under the driver's mutex. Events do not count, because
+	// they keep arriving even if the member receives no requests.
 	responses int
 }
 
@@ -45,7 +45,7 @@ func serveStream(ctx context.Context, d *Driver) error {
 	if err != nil {
 		return err
 	}
-	// Such a member would open a session that is of no use.
+	// A member before 0.9.0 would open a session, but could not serve claims.
 	if state, _ := d.conn.Observe(); errors.Is(state.Err, failure.ErrOldMember) {
 		return state.Err
 	}
@@ -93,6 +93,7 @@ func (s *stream) attach(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	// Any other response shows that the credential works, even if the session is rejected.
 	if response.GetRefused().GetKind() != pb.ErrorKind_ERROR_KIND_AUTH_FAILED {
 		s.conn.NoteAccepted(s.channel)
 	}
@@ -100,6 +101,7 @@ func (s *stream) attach(ctx context.Context) (err error) {
 	if connected == nil {
 		return failure.FromDetail(response.GetRefused())
 	}
+	// A member before 0.9.0 ignores the request for claims.
 	if !connected.WithClaims {
 		return failure.ErrOldMember
 	}
@@ -118,7 +120,7 @@ func (s *stream) attach(ctx context.Context) (err error) {
 	return nil
 }
 
-// probeWhileWaiting has the member probed at intervals, until the result is called.
+// probeWhileWaiting requests health checks at intervals, until the returned function is called.
 func (s *stream) probeWhileWaiting(ctx context.Context) context.CancelFunc {
 	ctx, stop := context.WithCancel(ctx)
 	s.tasks.Go(func() {
@@ -183,6 +185,7 @@ func (s *stream) receiveFrames() error {
 		if s.machine.heartbeats.acknowledgedAt.After(acknowledgedAt) {
 			s.extendValidity()
 		}
+		// Replies make room for queued calls.
 		if s.machine.Queued() > 0 || frame.NeedsReceipt {
 			s.hasWork.Notify()
 		}
@@ -193,7 +196,7 @@ func (s *stream) receiveFrames() error {
 	}
 }
 
-// releaseBeside repeats releases as calls of their own, because other clients must not wait for this one's large writes.
+// releaseBeside repeats late releases as unary calls, because other clients must not wait for this one's large writes.
 func (s *stream) releaseBeside(ctx context.Context) {
 	for {
 		select {
@@ -211,7 +214,7 @@ func (s *stream) releaseBeside(ctx context.Context) {
 	}
 }
 
-// supervise has the member probed while responses are late, and returns when the stream must end. It counts ticks
+// supervise requests health checks while responses are late, and returns when the stream must end. It counts ticks
 // instead of reading the clock, because a pause of this process is not the stream's fault.
 func (s *stream) supervise(ctx context.Context) error {
 	const tick = transport.ResponseDelayMax / 2

@@ -41,7 +41,7 @@ func (s *Subscription) Flush(ctx context.Context) {
 // Cancel removes the watch, and returns at once.
 func (s *Subscription) Cancel() {
 	remove := &pb.RemoveWatch{Id: &s.ID, Path: s.request.Path, Kind: s.request.Kind}
-	// A watch that the member has was encoded before.
+	// The call is only sent if the watch was, so its path is known to encode.
 	call, _ := NewCall(&sessionpb.Request{Operation: &sessionpb.Request_RemoveWatch{RemoveWatch: remove}})
 	s.driver.update(func() {
 		if s.driver.machine.Forget(s.Watch) {

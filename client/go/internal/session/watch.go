@@ -10,6 +10,7 @@ import (
 const (
 	// A watch whose consumer is further behind is interrupted, and must be resumed from its position.
 	watchBytesMax = 64 << 20
+	// eventOverhead estimates the bytes that a buffered event takes besides its path and value.
 	eventOverhead = 256
 )
 
@@ -81,6 +82,7 @@ func (w *Watch) update(change func()) {
 	}
 }
 
+// later returns the later of two positions, either of which may be nil.
 func later(a, b *pb.Position) *pb.Position {
 	if a == nil || b.GetZxid() > a.Zxid || b.GetZxid() == a.Zxid && b.GetOrdinal() > a.Ordinal {
 		return b

@@ -32,7 +32,7 @@ type Channel struct {
 	FoundAt time.Time
 	// inUse ends when the connection gives the channel up.
 	inUse context.Context
-	// successors takes a channel that has proved better than this one.
+	// successors takes the channel with which Seek replaces this one.
 	successors chan *Channel
 }
 

@@ -48,7 +48,7 @@ type State struct {
 }
 
 // Connection keeps one channel to a member that works for the client, by the rule in session-protocol.md. The monitor
-// judges the channel by the bytes that arrive, and the session calls [Connection.Seek] when its renewals stop.
+// checks that bytes arrive on the channel, and the session calls [Connection.Seek] when its renewals stop.
 //
 // A channel is replaced even if there is only one endpoint, because gRPC would keep a connection to a frozen member or
 // a dead host. Closing the old channel fails its calls and streams, which then retry on the new one.
@@ -105,6 +105,7 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, reply a
 		return err
 	}
 	delay := ResponseDelayMax
+	// A long poll is not late while the member may still hold it.
 	if waiting, ok := request.(interface{ GetWaitMs() uint32 }); ok {
 		delay += time.Duration(waiting.GetWaitMs()) * time.Millisecond
 	}
@@ -192,7 +193,7 @@ func (c *Connection) install(next *Channel, err error) {
 	}
 }
 
-// ReserveLongCall takes one of the streams for following services, until the result is called.
+// ReserveLongCall reserves one of the streams for subscriptions to services, until release is called.
 func (c *Connection) ReserveLongCall() (release func(), err error) {
 	release = func() { c.longCalls.Add(-1) }
 	if c.longCalls.Add(1) > longCallsMax {

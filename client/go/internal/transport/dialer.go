@@ -27,7 +27,8 @@ const (
 	memberConnectTimeout = time.Minute
 	// quickAttempts start without a long wait, to find a live member behind a proxy before the session lapses. If all
 	// are slow, the cause is more likely an overload, to which further attempts would add.
-	quickAttempts           = 6
+	quickAttempts = 6
+	// quickAttemptsPerTimeout is how many of them start within one HealthTimeout.
 	quickAttemptsPerTimeout = 4
 	// An attempt beside many older ones lasts this many times HealthTimeout.
 	shortAttemptTimeouts = 2
@@ -35,7 +36,7 @@ const (
 	shuffleAddresses = `{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}`
 )
 
-// Verifier is a request that a new channel must answer, after its health check.
+// Verifier sends a request that must succeed on a new channel, after its health check.
 type Verifier func(context.Context, *Channel) error
 
 // memberDialer connects to the endpoints. It is safe for concurrent use.
@@ -46,7 +47,7 @@ type memberDialer struct {
 	names  *cachingResolver
 
 	mu sync.Mutex
-	// transport is the last that could be loaded.
+	// transport has the latest TLS settings that could be loaded.
 	transport credentials.TransportCredentials
 }
 
@@ -65,11 +66,13 @@ func newMemberDialer(config Options, login *login, faults *failure.Log) (*member
 //
 // A slow attempt continues beside the next, because all may be slow, as with a slow name server. A single endpoint is
 // dialled repeatedly, because it may be a proxy that leads to any member.
-func (d *memberDialer) search(ctx context.Context, left string, verify Verifier, onFailure func(*Channel, error)) *Channel {
+func (d *memberDialer) search(
+	ctx context.Context, leaving string, verify Verifier, onFailure func(*Channel, error),
+) *Channel {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan attempt)
-	order := d.shuffledEndpoints(left)
+	order := d.shuffledEndpoints(leaving)
 	pending := 0
 	var delays async.Backoff
 	due := time.After(0)
@@ -108,7 +111,7 @@ func (d *memberDialer) search(ctx context.Context, left string, verify Verifier,
 				return result.Channel
 			}
 			onFailure(result.Channel, result.err)
-			// An attempt that has timed out already has successors.
+			// After a timeout, later attempts are already in flight.
 			if status.Code(result.err) != codes.DeadlineExceeded {
 				due = time.After(delays.Next())
 			}
@@ -117,11 +120,11 @@ func (d *memberDialer) search(ctx context.Context, left string, verify Verifier,
 }
 
 // shuffledEndpoints spreads a member's clients over the others. The endpoint that the client is leaving comes last.
-func (d *memberDialer) shuffledEndpoints(left string) []string {
+func (d *memberDialer) shuffledEndpoints(leaving string) []string {
 	order := slices.Clone(d.config.Addresses)
 	rand.Shuffle(len(order), func(a, b int) { order[a], order[b] = order[b], order[a] })
-	if index := slices.Index(order, left); index >= 0 {
-		order = append(slices.Delete(order, index, index+1), left)
+	if index := slices.Index(order, leaving); index >= 0 {
+		order = append(slices.Delete(order, index, index+1), leaving)
 	}
 	return order
 }

@@ -10,14 +10,17 @@ import (
 )
 
 const (
+	// probeIntervalMin limits the rate of health checks, however many responses are late.
 	probeIntervalMin = 100 * time.Millisecond
 	// silenceSamples is how often the socket is sampled within the timeout. Counting samples instead of reading the clock
 	// keeps a pause of this process from looking like the member's.
 	silenceSamples = 8
 
+	// uploadBytesPerSecondMin is the rate of the slowest supported link.
 	uploadBytesPerSecondMin = 64 << 10
-	// uploadSilenceMax is the time for a member's window of 1 MiB, which is all that a probe can wait behind.
-	uploadSilenceMax = (1 << 20) / uploadBytesPerSecondMin * time.Second
+	// memberWindowBytes is a member's flow control window, and so the most data that a probe can wait behind.
+	memberWindowBytes = 1 << 20
+	uploadSilenceMax  = memberWindowBytes / uploadBytesPerSecondMin * time.Second
 	// slowLinkMemory is how long a link counts as slow after its last slow upload.
 	slowLinkMemory = time.Minute
 
@@ -34,7 +37,7 @@ var (
 // monitor is the goroutine that replaces a connection's channel.
 type monitor struct {
 	*Connection
-	// slowUploadAt is when a member was last silent for the whole timeout during a large upload.
+	// slowUploadAt is when a member last sent nothing for the whole timeout during a large upload.
 	slowUploadAt time.Time
 	// rejectedStay doubles with each member that rejects the credential, because the next will probably do so too.
 	rejectedStay time.Duration
@@ -85,7 +88,7 @@ func (m *monitor) use(ctx context.Context, current *Channel) (successor *Channel
 	}
 }
 
-// awaitFailure probes the member whenever there is a reason to doubt it.
+// awaitFailure probes the member whenever a response is late or a call has failed, until a probe fails.
 func (m *monitor) awaitFailure(ctx context.Context, current *Channel) error {
 	for async.Sleep(ctx, probeIntervalMin) {
 		select {
@@ -102,6 +105,7 @@ func (m *monitor) awaitFailure(ctx context.Context, current *Channel) error {
 			// A stream that works would not wake the monitor again, so it waits out the stay here.
 			async.Sleep(ctx, m.rejectedStay-time.Since(current.FoundAt))
 		}
+		// Check again, because the member may have accepted a new token meanwhile.
 		if current.isRejected.Load() {
 			m.rejectedStay = min(max(2*m.rejectedStay, probeIntervalMin), rejectedStayMax)
 			return failure.ErrAuthFailed
@@ -134,8 +138,8 @@ func (m *monitor) probe(ctx context.Context, current *Channel) error {
 	return errUnresponsive
 }
 
-// isTooLong decides whether a silent member is dead. During a large upload, a slow link looks like a frozen member. The
-// client first assumes the member, which at worst restarts the upload once, and then allows for the link.
+// isTooLong decides whether a member that sends nothing is dead. During a large upload, a slow link looks like a frozen
+// member. The first time, the client blames the member, which at worst restarts the upload. After that, it waits.
 func (m *monitor) isTooLong(silence time.Duration) bool {
 	if silence < m.config.HealthTimeout {
 		return false

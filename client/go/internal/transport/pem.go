@@ -25,7 +25,8 @@ func ReadPEM(file string) ([]byte, error) {
 	content = slices.DeleteFunc(content, func(b byte) bool { return b == 0 || b >= 0x80 })
 	var strict []byte
 	for _, section := range pemSection.FindAllStringSubmatch(pemComment.ReplaceAllString(string(content), "\n"), -1) {
-		label, body := section[1], strings.Join(strings.Fields(section[2]), "\n")
+		label := section[1]
+		body := strings.Join(strings.Fields(section[2]), "\n")
 		strict = fmt.Appendf(strict, "-----BEGIN %s-----\n%s\n-----END %s-----\n", label, body, label)
 	}
 	return strict, nil
