@@ -23,12 +23,13 @@ public final class ClaimTable {
   private static final Notice RELEASED = Notice.newBuilder().setState(Notice.State.STATE_ENDED).build();
   /** The number of nodes that one call deletes beside the stream. */
   private static final int RELEASES_MAX = 50;
+  /** The xid of a claim that was never sent. Assigned xids start at 1. */
+  private static final long UNSENT_XID = 0;
 
   /** One claim. It ends with a notice or with its session, and cannot be added again. */
   public abstract static class Entry {
     private Claim.Intent intent = Claim.Intent.INTENT_HOLD;
-    /** 0 until the claim is sent. */
-    private long xid;
+    private long xid = UNSENT_XID;
     private boolean isResent;
     private Notice latest;
     /** When the claim was first sent during its current denial. */
@@ -88,6 +89,7 @@ public final class ClaimTable {
     if (unsent.remove(entry)) {
       entry.onNotice(RELEASED);
     } else if (intent.getNumber() > entry.intent.getNumber()) {
+      // The intent moves from HOLD to LEAVE or RELEASE, and never back.
       entry.intent = intent;
       update(entry);
     }
@@ -104,7 +106,7 @@ public final class ClaimTable {
     byXid.values().stream()
         .filter(entry -> entry.intent == Claim.Intent.INTENT_RELEASE && entry.latest != null)
         .map(entry -> entry.latest)
-        // The deletion of an instance would count as an operator's.
+        // A member would take the deletion of an instance's node for an operator's deregistration.
         .filter(node -> !node.getPath().startsWith("/quorate/registry/"))
         .limit(RELEASES_MAX)
         .forEach(node -> {
@@ -201,7 +203,7 @@ public final class ClaimTable {
     if (entry.latest != null) {
       claim.setPath(entry.latest.getPath()).setToken(entry.latest.getToken());
       if (isDenial(entry.latest)) {
-        // A denial also ends a stream that has watches, so a short one must not count.
+        // Only a denial that has lasted a TTL counts, because even a short one ends a stream that has watches.
         entry.deniedSince = Math.min(entry.deniedSince, now);
         claim.setDenied(now - entry.deniedSince >= ttlNanos);
       }

@@ -29,6 +29,7 @@ import quorate.client.v1.Request;
  * </ul>
  */
 final class Pipeline {
+  /** The limits of what is in flight. Further requests wait in the queue. */
   static final int WINDOW_REQUESTS = 1024;
   static final int WINDOW_BYTES = 4 << 20;
   /** A frame ends at this size. The member acts only on whole frames, and its replies show that a slow link works. */
@@ -117,6 +118,7 @@ final class Pipeline {
       return;
     }
     var error = Errors.from(reply.getError(), reply.getZxid());
+    // Repeating a write whose outcome is unknown could apply it twice.
     boolean mayRepeat = operation.deadline != SessionState.NEVER && !(operation.isWrite && Errors.isAmbiguous(error));
     if (!mayRepeat || Retries.isFinal(error, Retries.Phase.CALLING)) {
       operation.result.completeExceptionally(error);

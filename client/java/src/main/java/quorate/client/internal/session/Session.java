@@ -32,12 +32,13 @@ import quorate.client.v1.ZnodesGrpc;
  * {@link Loop}, but any thread may use {@link #call} and the methods that only read.
  */
 public final class Session {
+  /** Makes the monotonic clock count from the Unix epoch, so that all clients round their heartbeats' times alike. */
   private static final long EPOCH_OFFSET = System.currentTimeMillis() * 1_000_000 - System.nanoTime();
   /** gRPC's flow control is replenished after this many frames. */
   private static final int FRAME_CREDIT = 16;
   /** A connection that delivers this much between two frames is carrying a large one. */
   private static final int LARGE_FRAME_BYTES = 16 << 10;
-  /** An overloaded member is asked this often before the next one, which most limits affect too. */
+  /** An overloaded member is tried this many times before the next one, because most limits affect all members. */
   private static final int REJECTIONS_PER_MEMBER = 8;
 
   public final Calls calls;
@@ -52,15 +53,16 @@ public final class Session {
   /** Changes whenever a stream or a connection ends, which cancels the steps that were planned for it. */
   private long generation;
   private long frames;
-  /** What the connection had received at the last frame, or when the client last stayed with its member. */
+  /** What the connection had received at the last frame, or at the last call of {@link #shouldMove}. */
   private long bytesAtFrame;
   private boolean isSeeking;
   /** Whether the member has sent nothing for a while. It may only be pausing, so the client seeks before it leaves. */
   private boolean isUnresponsive;
   private int rejections;
+  /** The latest renewal and the latest release that were sent beside the stream. */
   private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
-  private Future<?> release = extension;
-  private Future<?> timer = extension;
+  private Future<?> release = CompletableFuture.completedFuture(null);
+  private Future<?> timer = CompletableFuture.completedFuture(null);
   private long timerAt = SessionState.NEVER;
   private boolean isStepQueued;
   private boolean isClosed;
@@ -177,7 +179,7 @@ public final class Session {
     wakeAt(Math.min(state.nextDeadline(connection.isOpen()), isSeeking ? SessionState.NEVER : state.seekAt()), now);
   }
 
-  /** Only moves the timer forward. A needless step is cheaper than a new timer for each request. */
+  /** Only moves the timer to an earlier time. A needless step is cheaper than a new timer for each request. */
   private void wakeAt(long time, long now) {
     if (time < timerAt) {
       timer.cancel(false);
@@ -212,6 +214,7 @@ public final class Session {
       onEnded(Errors.from(frame.getRefused(), 0));
       return;
     }
+    // A member before 0.9.0 ignores the request for claims.
     if (frame.hasConnected() && !connected.getWithClaims()) {
       onEnded(new QuorateException(Kind.UNIMPLEMENTED, "the member does not support claims"));
       return;
@@ -274,6 +277,7 @@ public final class Session {
     long sentAt = now();
     Optional<Lease> renewed = lease();
     return () -> {
+      // The session may have been replaced while the call was in flight.
       if (renewed.equals(lease())) {
         state.onRenewed(sentAt, now());
         wake();

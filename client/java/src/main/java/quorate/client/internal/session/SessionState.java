@@ -24,6 +24,8 @@ import quorate.client.v1.ServerMessage;
 final class SessionState {
   /** Later than any time, and small enough to add a duration to. */
   static final long NEVER = Long.MAX_VALUE / 2;
+  /** The value of {@link #validUntil} while the session is not valid. It is earlier than any time. */
+  private static final long LAPSED = 0;
   private static final int HEARTBEATS_PER_TTL = 4;
   /** Only a heartbeat reveals a frozen member to an idle client, so a long TTL does not space them out. */
   private static final long HEARTBEAT_INTERVAL_MAX = Duration.ofMillis(2500).toNanos();
@@ -45,8 +47,7 @@ final class SessionState {
   private Phase phase = Phase.DETACHED;
   /** The session's id, password and TTL, or null. Other threads read it, and {@link #validUntil}. */
   private volatile Lease lease;
-  /** 0 once the validity has lapsed. */
-  private volatile long validUntil;
+  private volatile long validUntil = LAPSED;
   private boolean isCredentialRejected;
   /** Whether the member waits to learn that its last frame has arrived. */
   private boolean owesReceipt;
@@ -57,11 +58,12 @@ final class SessionState {
   private long heartbeatSentAt = NEVER;
   /** When the successor of the last acknowledged heartbeat is, or was, due. */
   private long heartbeatDueAt;
-  /** When the last acknowledged heartbeat was sent: on any stream, and on the one before the attached one. */
+  /** When the last acknowledged heartbeat was sent, on any stream. */
   private long acknowledgedAt;
+  /** The value of {@link #acknowledgedAt} when the current stream was attached. */
   private long resumedFrom;
   private boolean wasPrompt;
-  /** When the stream began, or last delivered a reply. Events also arrive if only requests are lost. */
+  /** When the stream began, or last delivered a reply. Events do not count: they arrive even if requests are lost. */
   private long respondedAt;
   private long extendedAt;
   /** When the client last found another member, whether or not it moved there. */
@@ -84,7 +86,7 @@ final class SessionState {
     return Optional.ofNullable(lease);
   }
 
-  /** Returns the lease, unless the client's credential is refused, in which case it must lose its locks. */
+  /** Returns the lease, unless the client's credential is rejected, in which case it must lose its locks. */
   Optional<Lease> renewableLease() {
     return lease().filter(open -> !isCredentialRejected);
   }
@@ -138,6 +140,7 @@ final class SessionState {
       return null;
     }
     var frame = ClientFrame.newBuilder().setAcknowledged(pipeline.acknowledged());
+    // The member holds its next messages back for the receipt, so that must not wait in a frame with large writes.
     if (owesReceipt) {
       owesReceipt = false;
       return frame.setReceipt(true).build();
@@ -194,7 +197,7 @@ final class SessionState {
   /** Forgets the session, so that the next stream opens a new one. */
   void expire(QuorateException reason) {
     detach(reason);
-    validUntil = 0;
+    validUntil = LAPSED;
     claims.onExpired();
     pipeline.onExpired(reason);
     lease = null;
@@ -209,7 +212,7 @@ final class SessionState {
   /** Returns when the next timer is due. A renewal beside the stream needs a connection. */
   long nextDeadline(boolean isConnected) {
     long ofStream = Math.min(heartbeatAt(), checkAt());
-    long ofSession = Math.min(validUntil == 0 ? NEVER : validUntil, isConnected ? extensionAt() : NEVER);
+    long ofSession = Math.min(validUntil == LAPSED ? NEVER : validUntil, isConnected ? extensionAt() : NEVER);
     return Math.min(Math.min(ofStream, ofSession), pipeline.nextDeadline());
   }
 
@@ -251,7 +254,7 @@ final class SessionState {
     return pipeline.uploadTime().toNanos() > Math.max(RESPONSE_DELAY_MAX, delay);
   }
 
-  /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */
+  /** Returns when to renew the session beside its stream. A client whose credential is rejected must lose its locks. */
   long extensionAt() {
     if (!claims.hasSent() || isCredentialRejected) {
       return NEVER;
@@ -267,8 +270,9 @@ final class SessionState {
   void onRenewed(long sentAt, long now) {
     checkValidity(now);
     long until = sentAt + validity();
+    // A confirmation can arrive so late that its validity is over, or after that of a later renewal.
     if (lease != null && until > Math.max(now, validUntil)) {
-      boolean hadLapsed = validUntil == 0;
+      boolean hadLapsed = validUntil == LAPSED;
       validUntil = until;
       if (hadLapsed) {
         claims.onValidAgain();
@@ -329,8 +333,8 @@ final class SessionState {
   }
 
   private void checkValidity(long now) {
-    if (validUntil != 0 && now >= validUntil) {
-      validUntil = 0;
+    if (validUntil != LAPSED && now >= validUntil) {
+      validUntil = LAPSED;
       claims.onLapsed();
     }
   }

@@ -27,6 +27,7 @@ public final class WatchTable {
   private static final int RESTORING_MAX = 256;
   /** The largest unsigned ordinal, which is after all events of a transaction. */
   private static final int END_OF_TRANSACTION = -1;
+  private static final long UNCONFIRMED = -1;
   private static final Comparator<Position> ORDER =
       Comparator.comparingLong(Position::getZxid).thenComparingLong(each -> Integer.toUnsignedLong(each.getOrdinal()));
   private static final Consistency LOCAL = Consistency.newBuilder().setLevel(Consistency.Level.LEVEL_SESSION).build();
@@ -38,8 +39,8 @@ public final class WatchTable {
     private Position position;
     /** Each registration has a new id, so that late events of an earlier one are ignored. */
     private long id;
-    /** The number of heartbeats before the member's confirmation, or -1 without a confirmation. */
-    private long confirmedAt = -1;
+    /** How many heartbeats had been acknowledged when the member last confirmed the watch. */
+    private long confirmedAt = UNCONFIRMED;
     private boolean isChecking;
 
     /** A negative zxid means the present. */
@@ -139,7 +140,7 @@ public final class WatchTable {
   /** Asks for the positions of the watches that the frame may have left within a transaction. */
   void onFrameEnd() {
     for (Entry entry : touched) {
-      if (entry.confirmedAt >= 0 && !entry.isChecking && entry.awaitsProgress()) {
+      if (entry.confirmedAt != UNCONFIRMED && !entry.isChecking && entry.awaitsProgress()) {
         entry.isChecking = true;
         var check = CheckWatch.newBuilder().setPath(entry.template.getPath());
         confirm(entry, Request.newBuilder().setCheckWatch(check).setConsistency(LOCAL));
@@ -213,10 +214,10 @@ public final class WatchTable {
 
   private boolean forget(Entry entry) {
     // A heartbeat can overtake a registration, and then says nothing about that watch.
-    if (entry.confirmedAt >= 0 && entry.confirmedAt < heartbeats) {
+    if (entry.confirmedAt != UNCONFIRMED && entry.confirmedAt < heartbeats) {
       entry.advance(deliveredThrough);
     }
-    entry.confirmedAt = -1;
+    entry.confirmedAt = UNCONFIRMED;
     entry.isChecking = false;
     return registered.remove(entry.id) != null;
   }

@@ -89,7 +89,7 @@ public final class Calls {
       rpc = connection.call(method, request, deadline, null);
       boolean wasSent = !rpc.result.isDone();
       rpc.then(result::complete, error -> {
-        // Such a rejection is the write's outcome. Any other says nothing about earlier attempts.
+        // A permanent rejection is the write's outcome. Other errors say nothing about earlier attempts.
         if (Retries.isFinal(error, Retries.Phase.ESTABLISHED) && error.kind() != Kind.CANCELLED) {
           result.completeExceptionally(error);
           return;

@@ -30,11 +30,14 @@ import quorate.client.v1.SessionGrpc;
 /**
  * Keeps one channel to a healthy member, and starts calls on it.
  *
- * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session has the member probed when a response
- * is late, and a better one sought when renewals stop. Replacing the channel makes all its calls fail over.
+ * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session calls {@link #check} when a
+ * response is late, and {@link #seek} when renewals stop. Replacing the channel makes all its calls fail over.
  */
 public final class Connection {
-  /** A member serves 4,096 calls on a connection. Streams leave some to unary calls, and both leave some to upkeep. */
+  /**
+   * A member serves 4,096 calls on a connection. Streams leave some of them to unary calls, and both leave some to the
+   * {@link #SESSION_METHODS}, which must work however busy the client is.
+   */
   private static final int STREAMS_MAX = 3584;
   private static final int CALLS_MAX = 3968;
   private static final int SILENCES_PER_TTL = 5;
@@ -67,7 +70,7 @@ public final class Connection {
     health = new HealthCheck(loop, dialer);
   }
 
-  /** Returns how long a member may be silent. A session must outlast that, an election and a new connection. */
+  /** Returns how long a member may send nothing. A session must outlast that, an election and a new connection. */
   public static Duration timeoutFor(Duration ttl) {
     long millis = Math.min(ttl.toMillis() / SILENCES_PER_TTL, SILENCE_MAX.toMillis());
     return Duration.ofMillis(Math.max(millis, SILENCE_MIN.toMillis()));
@@ -247,6 +250,7 @@ public final class Connection {
     if (Retries.isFinal(error, Retries.Phase.CONNECTING)) {
       worked.completeExceptionally(error);
     }
+    // Calls that were never sent fail with this fault, so it must look neither final nor like an unknown outcome.
     boolean isSpecific = !Retries.isFinal(error, Retries.Phase.CALLING) && !Errors.isAmbiguous(error);
     Kind kind = isSpecific ? error.kind() : Kind.UNAVAILABLE;
     fault = new QuorateException(kind, "no member serves the client; last failure: " + error.getMessage(), error);

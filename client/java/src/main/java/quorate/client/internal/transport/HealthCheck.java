@@ -9,7 +9,7 @@ import quorate.client.QuorateException.Kind;
 import quorate.client.internal.concurrent.Loop;
 import quorate.client.internal.concurrent.Waits;
 
-/** Tells a slow member from a dead one, by the bytes that arrive. It probes on request, and runs on the loop. */
+/** Distinguishes a slow member from a dead one, by the bytes that arrive. It probes on request, and runs on the loop. */
 final class HealthCheck {
   /**
    * How often the received bytes are sampled. Counting samples instead of reading the clock keeps a pause of this
@@ -73,8 +73,8 @@ final class HealthCheck {
   }
 
   /**
-   * During a large upload, a slow link looks like a frozen member. The client first assumes the member, which at worst
-   * restarts the upload once, and then allows for the link.
+   * During a large upload, a slow link looks like a frozen member. The first time, the client blames the member, which
+   * at worst restarts the upload. After that, it waits.
    */
   private boolean isSlowUpload(Duration silence, Duration uploadTime) {
     if (silence.compareTo(uploadTime) >= 0 || silence.compareTo(UPLOAD_SILENCE_MAX) >= 0) {

@@ -19,6 +19,8 @@ import quorate.client.internal.concurrent.Waits;
 public final class Login extends CallCredentials {
   private static final Metadata.Key<String> HEADER = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
   private static final Duration READ_INTERVAL = Duration.ofMillis(200);
+  /** Matches Quorate's tokens and JWTs. */
+  private static final String TOKEN_SYNTAX = "qt_\\p{Graph}+|[\\w=-]+(\\.[\\w=-]+){2}";
 
   private final Path file;
   private volatile Deadline nextRead = Waits.after(Duration.ZERO);
@@ -78,7 +80,7 @@ public final class Login extends CallCredentials {
     }
     String token = text.replaceFirst("^token:", "").strip();
     // Members may take any other text for a proxy's token, and serve the client as an anonymous one.
-    if (!token.matches("qt_\\p{Graph}+|[\\w=-]+(\\.[\\w=-]+){2}")) {
+    if (!token.matches(TOKEN_SYNTAX)) {
       throw new IllegalArgumentException("the credential is not a token of Quorate, a JWT or user:NAME:PASSWORD");
     }
     return "Bearer " + token;

@@ -36,6 +36,9 @@ import quorate.client.internal.concurrent.Waits;
  */
 public final class MemberDialer {
   private static final int RESPONSE_BYTES_MAX = 64 << 20;
+  /** The health service that stays healthy while the disks are full, unlike the member as a whole. */
+  private static final String SESSIONS_SERVICE = "sessions";
+  /** How long an attempt runs before the next starts beside it. */
   private static final Duration STAGGER = Duration.ofMillis(500);
   /** The time for one attempt to each address. Further attempts get less, which limits their number. */
   private static final Duration LONG_ATTEMPT = Duration.ofMinutes(2);
@@ -119,7 +122,7 @@ public final class MemberDialer {
     var serving = new Pending<Void>();
     var check = new Rpc<HealthCheckRequest, HealthCheckResponse>(loop);
     var options = CallOptions.DEFAULT.withDeadline(deadline);
-    var request = HealthCheckRequest.newBuilder().setService("sessions").build();
+    var request = HealthCheckRequest.newBuilder().setService(SESSIONS_SERVICE).build();
     check.start(channel, HealthGrpc.getCheckMethod(), options, request, null);
     check.then(response -> {
       if (response.getStatus() == ServingStatus.SERVING) {
@@ -255,6 +258,7 @@ public final class MemberDialer {
       if (search != this) {
         return;
       }
+      // Only the latest attempt sets the time of the next one. An earlier attempt already has a successor.
       if (attempt == attempts) {
         dialAfter(Retries.backOff(attempt - 1));
       }

@@ -19,6 +19,9 @@ import quorate.client.internal.concurrent.Loop;
 final class NettyThread implements Executor {
   static final String BUILDER_CLASS = "io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder";
   private static final int WINDOW_BYTES = 2 << 20;
+  /** The thread ends once it has had no work for the quiet period, or at the latest after the timeout. */
+  private static final long SHUTDOWN_QUIET_SECONDS = 1;
+  private static final long SHUTDOWN_TIMEOUT_SECONDS = 15;
 
   private final EventLoopGroup group = new NioEventLoopGroup(1, new DefaultThreadFactory("quorate-io", true));
 
@@ -36,6 +39,6 @@ final class NettyThread implements Executor {
 
   /** Ends the thread once the channels have had a moment to close. */
   void close() {
-    group.shutdownGracefully(1, 15, TimeUnit.SECONDS);
+    group.shutdownGracefully(SHUTDOWN_QUIET_SECONDS, SHUTDOWN_TIMEOUT_SECONDS, TimeUnit.SECONDS);
   }
 }

@@ -25,7 +25,7 @@ public final class Rpc<Q, R> extends Pending<R> {
   }
 
   /**
-   * Sends the first request. With {@code onMessage}, the call is a lasting stream, whose end is always a failure.
+   * Sends the first request. With {@code onMessage}, the call is a long-lived stream, whose end is always a failure.
    * If that is null, the result is the response, or the merged parts of a streamed one.
    */
   void start(Channel channel, MethodDescriptor<Q, R> method, CallOptions options, Q request, Consumer<R> onMessage) {
@@ -75,7 +75,7 @@ public final class Rpc<Q, R> extends Pending<R> {
     giveUp(new QuorateException(Kind.INTERNAL, "cannot send a request: " + error, status));
   }
 
-  /** It passes everything through the loop's queue, because an interceptor may call it on another thread. */
+  /** Passes everything through the loop's queue, because an interceptor may call it on another thread. */
   private final class Listener extends ClientCall.Listener<R> {
     private final Consumer<R> onMessage;
     private R response;

@@ -9,7 +9,7 @@ import quorate.client.QuorateException;
 import quorate.client.internal.concurrent.Mailbox;
 import quorate.client.internal.concurrent.Waits;
 
-/** A listener, and the life of what feeds it: a watch of the session, a server stream or the connection's state. */
+/** Connects a listener to its source: a watch of the session, a server stream or the connection's state. */
 public final class Subscription {
   public final Task task;
   public final Mailbox mailbox = new Mailbox();

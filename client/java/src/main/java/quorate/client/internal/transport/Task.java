@@ -13,7 +13,7 @@ import quorate.client.internal.concurrent.Loop;
 import quorate.client.internal.concurrent.Signal;
 import quorate.client.internal.concurrent.Waits;
 
-/** The life of a long-lived object, and its recovery from errors. Its work runs on the {@link Loop}. */
+/** Starts, retries and ends the work of a long-lived handle. That work runs on the {@link Loop}. */
 public final class Task {
   /** Completes when the task first works, and fails if it ends before that. */
   public final CompletableFuture<Void> established = new CompletableFuture<>();
