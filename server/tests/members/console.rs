@@ -15,9 +15,7 @@ use quorate_proto::v1::{
     Acl, AclEntry, AcquireRequest, Create, CreateMode, CreateRequest, Instance, MultiOperation, MultiRequest,
     RegisterRequest, multi_operation,
 };
-use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::server::serve;
 use quorate_transport::security::{AdminAccess, TlsMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -25,15 +23,14 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use crate::http_probes::connect;
+use crate::in_process::{InProcess, WITH_ABSENT_PEER, listen};
 use crate::ports::free_port;
+use crate::support::WAIT_TIMEOUT;
 
-/// The upper bound on any wait in these tests.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// An XSS payload, which the console must treat as plain text.
 const XSS_PAYLOAD: &str = "<img src=x onerror=alert(1)>";
 
@@ -41,37 +38,15 @@ const XSS_PAYLOAD: &str = "<img src=x onerror=alert(1)>";
 pub struct Member {
     clients: u16,
     pub console: u16,
-    running: JoinHandle<()>,
-    _directory: tempfile::TempDir,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.running.abort();
-    }
+    _running: InProcess,
 }
 
 pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let (clients, console) = (free_port(), free_port());
-    let mut settings = Settings {
-        member_id: Some(1),
-        data_dir: Some(directory.path().join("data")),
-        client_listen: Some(format!("127.0.0.1:{clients}")),
-        peer_listen: Some("127.0.0.1:0".into()),
-        http_listen: Some("127.0.0.1:0".into()),
-        console_listen: Some(format!("127.0.0.1:{console}")),
-        ..Settings::default()
-    };
+    let mut settings =
+        Settings { client_listen: listen(clients), console_listen: listen(console), ..Settings::default() };
     change(&mut settings);
-    let config = settings.into_config().expect("valid settings");
-    let (ready, is_ready) = oneshot::channel();
-    let running = tokio::spawn(async move {
-        let outcome = serve(config, Environment::system(), std::future::pending(), ready).await;
-        panic!("the member exited: {outcome:?}");
-    });
-    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
-    Member { clients, console, running, _directory: directory }
+    Member { clients, console, _running: InProcess::start(settings).await }
 }
 
 /// An HTTP response. `head` holds the status line and headers in lower case.
@@ -265,42 +240,20 @@ async fn children_are_paginated() {
 
 #[tokio::test]
 async fn the_api_returns_503_during_bootstrap() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let console = free_port();
-    let settings = Settings {
-        member_id: Some(1),
-        data_dir: Some(directory.path().join("data")),
-        // Nothing listens at member 2's address, so bootstrap never finishes.
-        initial_cluster: Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2".into()),
-        client_listen: Some("127.0.0.1:0".into()),
-        peer_listen: Some("127.0.0.1:0".into()),
-        http_listen: Some("127.0.0.1:0".into()),
-        console_listen: Some(format!("127.0.0.1:{console}")),
+    let initial_cluster = Some(WITH_ABSENT_PEER.into());
+    let _member = InProcess::spawn(Settings {
+        initial_cluster,
+        console_listen: listen(console),
         ..Settings::default()
-    };
-    let config = settings.into_config().expect("valid settings");
-    let (ready, _) = oneshot::channel();
-    let client_side = async {
-        let started = Instant::now();
-        let stream = loop {
-            match TcpStream::connect(("127.0.0.1", console)).await {
-                Ok(stream) => break stream,
-                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "the port stays closed: {error}"),
-            }
-            sleep(Duration::from_millis(10)).await;
-        };
-        let request = "GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let response = exchange(stream, request).await.expect("a response");
-        assert!(
-            response.status == 503 && response.body.contains("not part of its cluster yet"),
-            "{}",
-            response.body
-        );
-    };
-    tokio::select! {
-        outcome = serve(config, Environment::system(), std::future::pending(), ready) => panic!("{outcome:?}"),
-        () = client_side => {}
-    }
+    });
+    let request = "GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let response = exchange(connect(console).await, request).await.expect("a response");
+    assert!(
+        response.status == 503 && response.body.contains("not part of its cluster yet"),
+        "{}",
+        response.body
+    );
 }
 
 /// Checks that the console still lists the other locks when one lock's node has a very large number of

@@ -3,36 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_runtime::environment::Environment;
-use quorate_server::config::{Config, Settings};
-use quorate_server::server::serve;
+use quorate_server::config::Settings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::in_process::{InProcess, WITH_ABSENT_PEER, listen};
 use crate::ports::free_port;
+use crate::support::WAIT_TIMEOUT;
 
-/// The upper bound on any wait in these tests.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns a configuration for member 1, and its HTTP port. `initial_members` is the value of the
-/// `initial_cluster` setting.
-fn config(directory: &tempfile::TempDir, initial_members: Option<&str>) -> (Config, u16) {
-    let port = free_port();
-    let settings = Settings {
-        member_id: Some(1),
-        data_dir: Some(directory.path().join("data")),
-        initial_cluster: initial_members.map(Into::into),
-        client_listen: Some("127.0.0.1:0".into()),
-        peer_listen: Some("127.0.0.1:0".into()),
-        http_listen: Some(format!("127.0.0.1:{port}")),
-        ..Settings::default()
-    };
-    (settings.into_config().expect("valid settings"), port)
-}
-
-async fn connect(port: u16) -> TcpStream {
+/// Connects to a port as soon as a starting member has opened it.
+pub async fn connect(port: u16) -> TcpStream {
     let started = Instant::now();
     loop {
         match TcpStream::connect(("127.0.0.1", port)).await {
@@ -71,64 +52,43 @@ async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String)
 
 #[tokio::test]
 async fn a_bootstrapping_member_is_healthy_but_not_ready() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    // Nothing listens at member 2's address, so bootstrap never finishes.
-    let (config, port) = config(&directory, Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2"));
-    let (ready, _) = oneshot::channel();
-    let client_side = async {
-        let mut stream = connect(port).await;
-        assert_eq!(get(&mut stream, "/healthz").await, (200, "ok\n".into()));
-        assert_eq!(get(&mut stream, "/metrics").await.0, 200);
-        let (status, page) = get(&mut stream, "/readyz").await;
-        assert!(status == 503 && page.contains("not part of its cluster yet"), "{status} {page}");
-    };
-    tokio::select! {
-        outcome = serve(config, Environment::system(), std::future::pending(), ready) => panic!("{outcome:?}"),
-        () = client_side => {}
-    }
+    let port = free_port();
+    let initial_cluster = Some(WITH_ABSENT_PEER.into());
+    let _member =
+        InProcess::spawn(Settings { initial_cluster, http_listen: listen(port), ..Settings::default() });
+    let mut stream = connect(port).await;
+    assert_eq!(get(&mut stream, "/healthz").await, (200, "ok\n".into()));
+    assert_eq!(get(&mut stream, "/metrics").await.0, 200);
+    let (status, page) = get(&mut stream, "/readyz").await;
+    assert!(status == 503 && page.contains("not part of its cluster yet"), "{status} {page}");
 }
 
 #[tokio::test]
 async fn a_stopping_member_reports_not_ready() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = config(&directory, None);
-    let (ready, is_ready) = oneshot::channel();
-    let (stop, stopped) = oneshot::channel::<()>();
-    let stopped = async move {
-        stopped.await.expect("the test sends the stop signal");
-    };
-    let client_side = async move {
-        timeout(WAIT_TIMEOUT, is_ready).await.expect("a quorum of one").expect("served");
-        // Connect before stopping the member. An established connection is served for as long as the test's
-        // runtime exists.
-        let mut stream = connect(port).await;
-        assert_eq!(get(&mut stream, "/readyz").await, (200, "ready\n".into()));
-        stop.send(()).expect("the member serves clients");
+    let port = free_port();
+    let member = InProcess::start(Settings { http_listen: listen(port), ..Settings::default() }).await;
+    // Connect before stopping the member. An established connection is served for as long as the test's
+    // runtime exists.
+    let mut stream = connect(port).await;
+    assert_eq!(get(&mut stream, "/readyz").await, (200, "ready\n".into()));
+    let first_failure = async {
         loop {
             match get(&mut stream, "/readyz").await {
                 (200, _) => {}
-                (status, page) => {
-                    assert!(status == 503 && page.contains("stopping"), "{status} {page}");
-                    return;
-                }
+                response => return response,
             }
         }
     };
-    let (outcome, ()) = tokio::join!(serve(config, Environment::system(), stopped, ready), client_side);
-    outcome.expect("the member shuts down cleanly");
+    let ((), (status, page)) = tokio::join!(member.stop(), first_failure);
+    assert!(status == 503 && page.contains("stopping"), "{status} {page}");
 }
 
 /// Checks that the HTTP port rejects an unknown `Host` header, even on loopback. This prevents DNS rebinding,
 /// in which a web page makes its own host name resolve to this machine in order to read local endpoints.
 #[tokio::test]
 async fn unknown_host_headers_are_rejected_on_loopback() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = config(&directory, None);
-    let (ready, is_ready) = oneshot::channel();
-    let (_stop, stopped) = oneshot::channel::<()>();
-    let shutdown = async { drop(stopped.await) };
-    let running = tokio::spawn(serve(config, Environment::system(), shutdown, ready));
-    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    let port = free_port();
+    let _member = InProcess::start(Settings { http_listen: listen(port), ..Settings::default() }).await;
     let mut stream = connect(port).await;
     for path in ["/metrics", "/healthz", "/readyz"] {
         let (status, page) = get_as(&mut stream, &format!("evil.example:{port}"), path).await;
@@ -136,5 +96,4 @@ async fn unknown_host_headers_are_rejected_on_loopback() {
         assert!(page.contains("http_hosts"), "{page}");
         assert_eq!(get_as(&mut stream, &format!("127.0.0.1:{port}"), path).await.0, 200, "{path}");
     }
-    running.abort();
 }

@@ -25,6 +25,7 @@ mod grpc_services;
 mod grpc_session;
 mod http_probes;
 mod idle_memory;
+mod in_process;
 mod isolation;
 mod linkerd;
 mod lost_files;

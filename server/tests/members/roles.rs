@@ -7,18 +7,15 @@ use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
     self, Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
 };
-use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::server::serve;
 use quorate_transport::security::{AdminAccess, TlsMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::in_process::{InProcess, listen};
 use crate::permission_table::message;
 use crate::ports::free_port;
 use crate::support::WAIT_TIMEOUT;
@@ -34,8 +31,8 @@ pub struct Member {
     other_ports: [u16; 2],
     authority: CertificateAuthority,
     trusted_ca: Pair,
-    _stop: oneshot::Sender<()>,
-    _running: JoinHandle<()>,
+    running: InProcess,
+    /// Holds the certificates and the audit log.
     directory: tempfile::TempDir,
 }
 
@@ -51,11 +48,9 @@ pub async fn start() -> Member {
     };
     let (port, peers, pages) = (free_port(), free_port(), free_port());
     let settings = Settings {
-        member_id: Some(1),
-        data_dir: Some(directory.path().join("data")),
-        client_listen: Some(format!("127.0.0.1:{port}")),
-        peer_listen: Some(format!("127.0.0.1:{peers}")),
-        http_listen: Some(format!("127.0.0.1:{pages}")),
+        client_listen: listen(port),
+        peer_listen: listen(peers),
+        http_listen: listen(pages),
         client_tls: Some(TlsMode::Required),
         peer_tls: Some(TlsMode::Required),
         http_tls: Some(TlsMode::Required),
@@ -64,26 +59,10 @@ pub async fn start() -> Member {
         tls_client_ca: Some(write("ca.pem", &trusted_ca.certificate)),
         admin_access: Some(AdminAccess::Roles),
         audit_log: Some(directory.path().join("audit.log")),
-        disk_reserve_mb: Some(1),
         ..Settings::default()
     };
-    let config = settings.into_config().expect("valid settings");
-    let (ready, is_ready) = oneshot::channel();
-    let (stop, stopped) = oneshot::channel::<()>();
-    let running = tokio::spawn(async move {
-        let stopped = async { drop(stopped.await) };
-        serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
-    });
-    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
-    Member {
-        port,
-        other_ports: [peers, pages],
-        authority,
-        trusted_ca,
-        _stop: stop,
-        _running: running,
-        directory,
-    }
+    let running = InProcess::start(settings).await;
+    Member { port, other_ports: [peers, pages], authority, trusted_ca, running, directory }
 }
 
 impl Member {
@@ -105,7 +84,7 @@ impl Member {
 
     /// Returns a client on the member's admin socket, which has superuser access.
     pub async fn root(&self) -> ZnodesClient<Channel> {
-        let socket = self.directory.path().join("data/admin.sock");
+        let socket = self.running.directory.path().join("data/admin.sock");
         let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).expect("a path");
         ZnodesClient::new(endpoint.connect().await.expect("connected"))
     }

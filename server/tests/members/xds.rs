@@ -18,16 +18,14 @@ use quorate_proto::xds::{
     ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
     DiscoveryResponse, Node, RouteConfiguration, RpcStatus,
 };
-use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::server::serve;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
+use crate::in_process::{InProcess, listen};
 use crate::ports::free_port;
 
 /// The upper bound on any wait in these tests.
@@ -42,33 +40,14 @@ const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfigurati
 
 struct Member {
     channel: Channel,
-    _stop: oneshot::Sender<()>,
-    _running: JoinHandle<()>,
-    _directory: tempfile::TempDir,
+    _running: InProcess,
 }
 
 async fn start() -> Member {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();
-    let settings = Settings {
-        member_id: Some(1),
-        data_dir: Some(directory.path().join("data")),
-        client_listen: Some(format!("127.0.0.1:{port}")),
-        peer_listen: Some("127.0.0.1:0".into()),
-        http_listen: Some("127.0.0.1:0".into()),
-        disk_reserve_mb: Some(1),
-        ..Settings::default()
-    };
-    let config = settings.into_config().expect("valid settings");
-    let (ready, is_ready) = oneshot::channel();
-    let (stop, stopped) = oneshot::channel::<()>();
-    let running = tokio::spawn(async move {
-        let stopped = async { drop(stopped.await) };
-        serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
-    });
-    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    let running = InProcess::start(Settings { client_listen: listen(port), ..Settings::default() }).await;
     let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL").connect_lazy();
-    Member { channel, _stop: stop, _running: running, _directory: directory }
+    Member { channel, _running: running }
 }
 
 impl Member {
