@@ -44,15 +44,18 @@ def prepare() -> None:
     os.environ["PYTHONPATH"] = f"{stubs}:{ROOT}/tests"
 
 
-def build_server() -> None:
-    """Builds the programs with the features that ship, unless the caller has named them."""
+def build_server(has_all_features: bool) -> None:
+    """Builds the programs, unless the caller has named them."""
     programs = Path(os.environ["QUORATED"]).parent
     if IS_SERVER_GIVEN or programs.exists():
         return
-    # Only a few tests need Kerberos, so a machine without its headers can run the others.
-    features = ["--features=quorate-server/kerberos"] if shutil.which("krb5-config") else []
-    tools.call("cargo", "build", "--locked", *features)
-    # The build of an example replaces those in the target directory with programs that have fewer features.
+    if has_all_features:
+        # Only a few tests need Kerberos, so a machine without its headers can run the others.
+        features = ["--features=quorate-server/kerberos"] if shutil.which("krb5-config") else []
+        tools.call("cargo", "build", "--locked", *features)
+    else:
+        tools.call("cargo", "quick-build", "--locked")
+    # The build of an example replaces those in the target directory with programs that may have fewer features.
     programs.mkdir()
     for name in ("quorated", "quorate"):
         shutil.copy(TARGET / "debug" / name, programs)

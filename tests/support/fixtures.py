@@ -14,9 +14,19 @@ from .cluster import Cluster, Servers, tails
 from .ports import free_port
 
 
+def is_too_slow(item: pytest.Item) -> bool:
+    return item.get_closest_marker("slow") is not None and not item.config.getoption("slow")
+
+
+def build_server(session: pytest.Session) -> None:
+    """Makes the README's quick build, unless a test of this run needs a feature that it leaves out."""
+    running = (item for item in session.items if not is_too_slow(item))
+    environment.build_server(has_all_features=any(item.get_closest_marker("all_features") for item in running))
+
+
 @pytest.fixture(scope="session", autouse=True)
-def built_server():
-    environment.build_server()
+def built_server(request):
+    build_server(request.session)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -109,7 +119,7 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    if item.get_closest_marker("slow") and not item.config.getoption("slow"):
+    if is_too_slow(item):
         pytest.skip("needs --slow")
 
 

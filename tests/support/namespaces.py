@@ -10,7 +10,7 @@ import tempfile
 
 import pytest
 
-from . import environment, tools
+from . import fixtures, tools
 
 # Set only in the inner pytest, which appends its reports to this file.
 REPORTS = os.environ.get("UNSHARED_REPORTS")
@@ -36,7 +36,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> bool | None:
 
 
 def run_inside(item: pytest.Item, mark: pytest.Mark) -> list[pytest.TestReport]:
-    environment.build_server()
+    fixtures.build_server(item.session)
     if prepare := mark.kwargs.get("prepare"):
         prepare()
     config = item.config

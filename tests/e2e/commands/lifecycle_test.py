@@ -18,8 +18,9 @@ pytestmark = pytest.mark.cluster(1, "--console-writes=true", frontends=["consul"
 NOT_FOUND = 3
 
 
-# The quick build has no client for Kubernetes.
-@pytest.fixture(params=[Library, Consul, ZooKeeper, pytest.param(Kubernetes, marks=pytest.mark.slow)])
+@pytest.fixture(
+    params=[Library, Consul, ZooKeeper, pytest.param(Kubernetes, marks=[pytest.mark.slow, pytest.mark.all_features])]
+)
 def origin(request, cluster, stack, work):
     return request.param(cluster, stack, work, f"web-{uuid.uuid4().hex[:8]}")
 

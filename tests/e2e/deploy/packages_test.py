@@ -16,6 +16,7 @@ def test_members_start_from_the_rendered_chart():
 
 
 @pytest.mark.slow
+@pytest.mark.all_features
 def test_the_debian_package_installs_upgrades_and_purges():
     tools.require("help2man lintian systemd", "help2man", "lintian", "systemctl")
     # xz would take minutes for the debug programs.

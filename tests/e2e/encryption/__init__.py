@@ -1,1 +1,1 @@
-"""Tests encrypted snapshots and backups with age and moto's S3. `quorate` must have its default features."""
+"""Tests encrypted snapshots and backups with age and moto's S3."""

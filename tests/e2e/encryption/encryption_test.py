@@ -13,6 +13,7 @@ from support.cluster import Cluster
 from support.command_line import attempt, run
 from support.polling import eventually
 
+pytestmark = pytest.mark.all_features
 NODE = "/confidential-path"
 
 

@@ -5,7 +5,7 @@ import pytest
 from support.command_line import run
 from support.tools import ROOT
 
-pytestmark = pytest.mark.cluster(1)
+pytestmark = [pytest.mark.all_features, pytest.mark.cluster(1)]
 FIXTURES = ROOT / "jepsen-tests/released"
 RELEASES = sorted(path.name for path in FIXTURES.glob("[0-9]*") if tuple(map(int, path.name.split("."))) >= (0, 8))
 

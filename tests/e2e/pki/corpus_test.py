@@ -116,6 +116,7 @@ PKCS12_FILES = [
     ("web.pem --key 3des.key", None),
     ("web.pem --key other-password.key", "password is wrong"),
 ]
+FILES += [pytest.param(*case, marks=pytest.mark.all_features) for case in PKCS12_FILES]
 
 
 @pytest.fixture(scope="module")
@@ -169,10 +170,8 @@ class TestCorpus(Fixture):
                 assert (difference or "") in differences
                 self.check(f"chain --ca trusted {lists and '--crl lists'}", reason)
 
-    @pytest.mark.parametrize(("arguments", "reason"), FILES + PKCS12_FILES)
+    @pytest.mark.parametrize(("arguments", "reason"), FILES)
     def test_keys_stores_and_member_names(self, arguments, reason) -> None:
-        if (arguments, reason) in PKCS12_FILES and "pkcs12" in os.environ.get("SKIP", ""):
-            pytest.skip("SKIP names pkcs12")
         self.check(arguments, reason)
 
     def test_a_unified_port_serves_plaintext_and_old_client_certificates(self) -> None:

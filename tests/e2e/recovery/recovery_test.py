@@ -85,7 +85,13 @@ TABLE = [
     Row("kazoo", "renewed_token", scenarios.renewed_session, faults=BUDGETS, cause="session has expired"),
 ]
 ROWS = {f"{client}-{row.name}": (client, row) for row in TABLE for client in row.clients.split()}
-CASES = [(fault, name) for fault in FAULTS for name, (_, row) in ROWS.items() if fault in row.faults]
+MARKS = {"cli-kubernetes_sync": pytest.mark.all_features}
+CASES = [
+    pytest.param(fault, name, id=f"{fault.name}-{name}", marks=MARKS.get(name, ()))
+    for fault in FAULTS
+    for name, (_, row) in ROWS.items()
+    if fault in row.faults
+]
 
 
 @pytest.fixture(scope="module")
@@ -98,7 +104,7 @@ def selected(request):
     return cases
 
 
-@pytest.mark.parametrize(("fault", "name"), CASES, ids=[f"{fault.name}-{name}" for fault, name in CASES])
+@pytest.mark.parametrize(("fault", "name"), CASES)
 def test_reports_and_works_again(selected, fault, name):
     run = run_together(fault, tuple(each["name"] for each in selected if each["fault"] == fault))[name]
     if isinstance(run, Exception):

@@ -20,6 +20,7 @@ from support.ports import free_port
 from support.programs import Program, open_files, spawn
 from support.proxy import Proxy
 
+pytestmark = pytest.mark.all_features
 LOCATION = "s3://backups/production/quorate"
 
 

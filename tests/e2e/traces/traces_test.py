@@ -3,11 +3,13 @@
 from concurrent import futures
 
 import grpc
+import pytest
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
 from support.cluster import Cluster
 
+pytestmark = pytest.mark.all_features
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 
 
