@@ -23,6 +23,13 @@ def run(*command: object, stdin: str = "") -> str:
     return result.stdout
 
 
+def expect(code: int, *command: object) -> str:
+    """Returns the output and the errors of a command that must exit with `code`."""
+    result = attempt(*command)
+    assert result.returncode == code, result
+    return result.stdout + result.stderr
+
+
 class Quorate:
     """The command-line tool, with the endpoints and credentials of one caller."""
 
@@ -34,6 +41,9 @@ class Quorate:
 
     def run(self, *arguments, stdin=""):
         return run(*self.command, *arguments, stdin=stdin)
+
+    def expect(self, code, *arguments):
+        return expect(code, *self.command, *arguments)
 
     def __call__(self, *arguments):
         """Returns the JSON output of a command that must succeed."""

@@ -9,8 +9,9 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::Client;
 
+use crate::cli::output;
 use crate::refused_starts::sled_file;
-use crate::repair::{corrupt, file, output};
+use crate::repair::{corrupt, file};
 use crate::support::wait_until;
 
 const NODES: usize = 5_000;

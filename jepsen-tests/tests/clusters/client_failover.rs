@@ -224,22 +224,6 @@ fn a_paused_registration_returns_unless_it_was_deregistered_or_its_id_is_taken()
     })
 }
 
-#[test]
-fn a_registration_with_a_forbidden_check_is_rejected() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1).flag("--check-targets", "127.0.0.1/32")).await?;
-        let line = "service register web a-1 --port 1 --check tcp --check-interval 1h --address";
-        let mut forbidden = Cli::start_with(&cluster.endpoints(), line, &["127.0.0.2"])?;
-        assert_eq!(forbidden.exit().await.code(), Some(2), "{}", forbidden.read("stderr"));
-        // A health check of an allowed address is accepted. Use the cluster's own client port as its target.
-        let endpoints = cluster.endpoints();
-        let (_, port) = endpoints[0].rsplit_once(':').expect("the endpoint is HOST:PORT");
-        let allowed = Cli::start(&endpoints, &format!("service register web a-1 --port {port} --check tcp"))?;
-        allowed.prints("stdout", "registered").await;
-        Ok(())
-    })
-}
-
 #[cfg(target_os = "linux")]
 #[test]
 fn a_command_ends_before_its_lock_passes_on_when_quorate_is_killed_or_stopped() -> Result<(), Failure> {

@@ -11,25 +11,12 @@ use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode};
 use tokio::time::{sleep, timeout};
 
+use crate::fencing::copy_directory;
 use crate::refused_starts::{assert_unchanged, contents};
 use crate::stale_member::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Copies a directory recursively.
-fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy(&entry.path(), &target)?,
-            false => std::fs::copy(entry.path(), &target).map(drop)?,
-        }
-    }
-    Ok(())
-}
 
 /// Waits until the boot counter of member `id` has reached `starts`, both on disk and in the committed Raft
 /// log. The boot counter counts how often the member's process has started.
@@ -71,7 +58,7 @@ fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
         wait_for_boot_count(&cluster, 3, 1).await?;
         cluster.terminate(3, TIMEOUT).await?;
         let (disk, kept) = (cluster.member(3).data_dir.clone(), cluster.base_dir().join("copy"));
-        copy(&disk, &kept).expect("the data directory can be copied");
+        copy_directory(&disk, &kept);
         cluster.restart(3).await?;
         wait_for_boot_count(&cluster, 3, 2).await?;
 
@@ -81,7 +68,7 @@ fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
         cluster.terminate(3, TIMEOUT).await?;
         cluster.terminate(1, TIMEOUT).await?;
         cluster.wipe(3)?;
-        copy(&kept, &disk).expect("the copy can be restored");
+        copy_directory(&kept, &disk);
         cluster.launch(2)?;
         cluster.launch(3)?;
         expect_startup_failure(&mut cluster, 3, &["older copy", "boot number 2", "quorate cluster replace"])

@@ -1,13 +1,12 @@
-//! Health checks, maintenance and `service register -- COMMAND` on clusters of real processes.
+//! Health checks and maintenance on clusters of real processes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use jepsen_tests::cluster::admin::{channel, http_get};
-use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, PortBlock, Release, Released};
+use jepsen_tests::cluster::{Build, Cluster, Options, PortBlock, Release, Released};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::registry::{Check, CheckKind, Health, HealthCheck, Instance, Mode, Probe, ServiceName};
@@ -20,7 +19,7 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Identity, Server, ServerTlsConfig};
 
-use crate::support::{Process, wait_until};
+use crate::support::wait_until;
 use crate::traffic_agreement::{from_dns, from_xds};
 
 /// The timeout for every wait in these tests.
@@ -312,41 +311,6 @@ fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> R
         })
         .await;
         assert_eq!(from_xds(&open().await, "web", "").await, only_b);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.1; done";
-        let mut command = Command::new(Binaries::find()?.quorate);
-        command.args([
-            "--endpoints",
-            &cluster.member(1).client,
-            "service",
-            "register",
-            "web",
-            "a",
-            "--port",
-            "80",
-        ]);
-        command.args(["--drain", "1h", "--", "sh", "-c", script]).stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut process = Process(command.spawn().expect("the CLI starts"));
-        let mut output = BufReader::new(process.0.stdout.take().expect("the output is piped")).lines();
-        assert_eq!(output.next().and_then(Result::ok).as_deref(), Some("ready"));
-        expect(&cluster, "/status", json!(["passing"])).await;
-
-        let id = rustix::process::Pid::from_child(&process.0);
-        let terminate =
-            || rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("the CLI runs");
-        terminate();
-        expect(&cluster, "/status", json!(["draining"])).await;
-        assert!(matches!(process.0.try_wait(), Ok(None)), "the command runs until the drain ends");
-        terminate();
-        assert_eq!(process.0.wait().expect("the CLI exits").code(), Some(7));
-        expect(&cluster, "/status", json!([])).await;
         Ok(())
     })
 }

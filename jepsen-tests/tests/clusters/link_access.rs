@@ -7,7 +7,8 @@ use jepsen_tests::scenarios::Failure;
 use quorate_core::access::acl::digest_id;
 use serde_json::Value;
 
-use crate::links::{ids, run_json, wait};
+use crate::cli::{run_json, wait};
+use crate::links::ids;
 
 const ROOT: &str = "--auth digest:root:pw";
 const ANN: &str = "--auth digest:ann:pw";

@@ -11,41 +11,9 @@ use jepsen_tests::scenarios::Failure;
 use quorate::registry::Instance;
 use quorate_ca::{CertificateAuthority, Owner};
 use serde_json::Value;
-use tokio::time::sleep;
 
+use crate::cli::{run_json, wait};
 use crate::relay::{relay, slow_relay};
-
-/// The timeout for every wait in these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Runs a CLI command and returns its JSON output, or its JSON error if it fails.
-pub async fn run_json(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
-    let words: Vec<&str> = ["-o", "json"].into_iter().chain(arguments.split(' ')).collect();
-    let output = cluster.quorate(&words).await?;
-    let printed = if output.status.success() { output.stdout } else { output.stderr };
-    serde_json::from_slice(&printed).map_err(|error| {
-        Failure::Broken(format!("{arguments}: {error}: {}", String::from_utf8_lossy(&printed)))
-    })
-}
-
-/// Repeats a CLI command until its output satisfies the predicate.
-pub async fn wait(
-    cluster: &Cluster,
-    arguments: &str,
-    is_expected: impl Fn(&Value) -> bool,
-) -> Result<Value, Failure> {
-    let began = Instant::now();
-    loop {
-        let response = run_json(cluster, arguments).await?;
-        if is_expected(&response) {
-            return Ok(response);
-        }
-        if began.elapsed() > TIMEOUT {
-            return Err(Failure::Broken(format!("{arguments}: {response}")));
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-}
 
 /// Returns the ids of a service's instances.
 pub fn ids(service: &Value) -> Vec<&str> {
@@ -143,7 +111,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         // Dropping the cluster would release its ports to other tests.
         west.kill(1)?;
         let listener = tokio::net::TcpListener::bind(&there).await?;
-        let relaying = relay(listener, third.member(1).client.clone(), Duration::ZERO);
+        let relaying = relay(listener, third.member(1).client.clone());
         let link = wait(&east, "link show west", |link| link["state"] == "refused").await?;
         assert!(
             link["problem"]

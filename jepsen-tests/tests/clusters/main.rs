@@ -1,37 +1,27 @@
-//! Tests of clusters of real processes under faults, load and operator actions.
+//! Tests of clusters of real processes under faults, load and changes of membership, and of the SDK on them.
 //!
 //! All these tests share one binary, because each additional binary would link the generic code again.
 
 mod alarms;
 mod at_rest;
-mod backup;
-mod backup_full_disk;
-mod backup_ownership;
-mod bad_input;
+mod cli;
 mod client_failover;
 mod close;
-mod command_line;
-mod crash_recovery;
 mod data_safety;
 mod dead_member;
 mod disk_quota;
-mod encryption;
 mod failover;
 mod faults;
 mod fencing;
-mod find_and_du;
 mod guard;
 mod health;
 mod health_checks;
-mod import;
 mod lagging_member;
 mod leadership;
 mod link_access;
-mod linked;
 mod links;
 mod long_faults;
 mod lost_disk;
-mod many_services;
 mod mixed_registry;
 mod observers;
 mod on_call;
@@ -47,8 +37,8 @@ mod relay;
 mod repair;
 mod rolling_upgrade;
 mod run;
+mod scenarios;
 mod sequence_end;
-mod session_move;
 mod shards;
 mod simulated;
 mod stale_member;
@@ -57,7 +47,6 @@ mod stalled_links;
 mod stalled_member;
 mod stub_examples;
 mod stub_leases;
-mod subtree_restore;
 mod support;
 mod traffic_agreement;
 mod verify;

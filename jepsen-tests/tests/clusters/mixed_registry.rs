@@ -1,4 +1,4 @@
-//! Tests that members of the last release and of this build agree on the registry, whichever of them changes it.
+//! Tests that members of release 0.5.0 and of this build agree on the registry, whichever of them changes it.
 
 use std::time::Duration;
 
@@ -59,8 +59,7 @@ fn both_builds_show_the_same_service_after_each_change() -> Result<(), Failure> 
     run_local(async {
         let mut cluster =
             Cluster::start(Options::members(3).build(Build::Released(Release::numbered("0.5.0")))).await?;
-        crate::links::wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"] == 5)
-            .await?;
+        crate::cli::wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"] == 5).await?;
         cluster.kill(1)?;
         cluster.install(1, Build::Current);
         cluster.restart(1).await?;

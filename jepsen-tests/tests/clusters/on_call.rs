@@ -1,17 +1,16 @@
 //! Each test causes a problem, and finds its culprit in the output of one command, as a table and as JSON.
 
-use std::process::Command;
 use std::time::Duration;
 
 use jepsen_tests::cluster::admin::exchange;
-use jepsen_tests::cluster::{Binaries, Cluster, Options};
+use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::recipes::{Lock, ReadWriteLock, Semaphore};
-use quorate::{AclEntry, Client, CreateMode, Credential, Permissions, SessionId};
+use quorate::{AclEntry, Client, Credential, Permissions};
 use serde_json::{Value, json};
 
-use crate::repair::output;
+use crate::cli::output;
 use crate::support::wait_until;
 
 async fn run_json(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -183,72 +182,6 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
 }
 
 #[test]
-fn the_semaphores_of_kazoo_and_curator_are_listed() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        let (ann, bob) = (connect_as(&cluster, 1, "ann").await?, connect_as(&cluster, 1, "bob").await?);
-        for path in ["/curator/leases", "/curator/locks", "/group"] {
-            ann.ensure_path(path).await?;
-        }
-        ann.create("/kazoo", "2").await?;
-        for (parent, number) in [("/kazoo", 1), ("/kazoo", 2), ("/group", 3)] {
-            ann.create(&format!("{parent}/{number:032x}"), "").mode(CreateMode::Ephemeral).await?;
-        }
-        for (client, prefix) in
-            [(&ann, "leases/_c_1-lease-"), (&bob, "locks/_c_2-lock-"), (&bob, "leases/_c_3-lease-")]
-        {
-            client.create(&format!("/curator/{prefix}"), "").mode(CreateMode::EphemeralSequential).await?;
-        }
-        let listed = run_json(&cluster, &["locks"]).await;
-        let summary = |lock: &Value| json!([lock["path"], lock["kind"], lock["holders"], lock["waiters"]]);
-        assert_eq!(
-            listed["locks"].as_array().expect("a list").iter().map(summary).collect::<Value>(),
-            json!([
-                ["/curator/leases", "semaphore", 1, 1],
-                ["/curator/locks", "exclusive", 1, 0],
-                ["/kazoo", "semaphore", 2, 0]
-            ])
-        );
-        Ok(())
-    })
-}
-
-#[test]
-fn a_denial_names_the_rule_or_the_acl() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        let socket = format!("--endpoints=unix:{}", cluster.member(1).data_dir.join("admin.sock").display());
-        for line in ["create /shop", "create /fixed --acl world:anyone:r", "role allow shop cdrw /shop"] {
-            let printed =
-                Command::new(Binaries::find()?.quorate).arg(&socket).args(line.split(' ')).output()?;
-            assert!(printed.status.success(), "{printed:?}");
-        }
-        let printed = output(&cluster, &["get", "/shop"]).await;
-        assert!(printed.contains("a rule of role shop restricts the path: cdrw /shop"), "{printed}");
-        let printed = output(&cluster, &["-o", "json", "set", "/fixed", "x"]).await;
-        assert!(printed.contains(r#""hint":"write, admin: not granted by the ACL of /fixed""#), "{printed}");
-        Ok(())
-    })
-}
-
-#[test]
-fn a_change_of_policy_prints_only_its_own_notes_for_connected_clients() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        let policy = async |options: &[&str]| {
-            output(&cluster, &[&["service", "policy", "web"], options].concat()).await
-        };
-        let printed = policy(&["--balancing", "ring-hash"]).await;
-        assert!(printed.contains("--key-failover") && !printed.contains("gRPC's xDS clients"), "{printed}");
-        assert_eq!(printed.lines().count(), 2, "{printed}");
-        assert_eq!(policy(&["--panic-threshold", "400"]).await, "the policy of web is set\n");
-        assert!(policy(&["--panic-threshold", "300", "--all-notes"]).await.contains("gRPC's xDS clients"));
-        assert!(policy(&[]).await.contains("not applied by linkerd clients: --balancing"));
-        Ok(())
-    })
-}
-
-#[test]
 fn a_session_names_its_client_in_the_list_and_when_it_expires() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
@@ -273,33 +206,6 @@ fn a_session_names_its_client_in_the_list_and_when_it_expires() -> Result<(), Fa
 }
 
 #[test]
-fn an_id_from_the_audit_log_closes_no_other_session() -> Result<(), Failure> {
-    run_local(async {
-        let directory = tempfile::tempdir()?;
-        let audit = directory.path().join("audit.log");
-        let cluster = Cluster::start(Options::members(1).flag("--audit-log", audit.display())).await?;
-        let mut clients = Vec::new();
-        while clients.last().is_none_or(|last: &Client| last.session_id() < SessionId(0x12)) {
-            clients.push(Client::builder().endpoints(cluster.endpoints()).connect().await?);
-        }
-        clients[clients.len() - 1].create("/audited", "").await?;
-        let both = r#""session":"12","session_id":"0x12""#;
-        wait_until("it is audited", async || {
-            std::fs::read_to_string(&audit).is_ok_and(|log| log.contains(both))
-        })
-        .await;
-        let refused = output(&cluster, &["session", "close", "12"]).await;
-        assert!(
-            refused.contains("names two sessions") && refused.contains("session close 0x12"),
-            "{refused}"
-        );
-        let listed = run_json(&cluster, &["session", "list"]).await;
-        assert_eq!(listed["sessions"].as_array().map(Vec::len), Some(clients.len()));
-        Ok(())
-    })
-}
-
-#[test]
 fn a_slow_disk_is_named_by_the_log_of_slow_requests_and_by_the_check() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options { faults: true, ..Options::members(1) }).await?;
@@ -315,61 +221,6 @@ fn a_slow_disk_is_named_by_the_log_of_slow_requests_and_by_the_check() -> Result
             run_json(&cluster, &["cluster", "check"]).await["findings"][0]["cause"] == "slow_disk"
         })
         .await;
-        Ok(())
-    })
-}
-
-#[test]
-fn a_mistyped_role_and_the_loss_of_the_last_admin_get_a_warning() -> Result<(), Failure> {
-    run_local(async {
-        let flags = vec!["--super-identities".into(), "ip:127.0.0.1".into()];
-        let cluster = Cluster::start(Options { flags, ..Options::members(1) }).await?;
-        assert!(
-            output(&cluster, &["role", "grant", "admins", "ip:127.0.0.1"]).await.contains("permits nothing")
-        );
-        for holder in ["ip:127.0.0.1", "user:ann"] {
-            assert!(!output(&cluster, &["role", "grant", "admin", holder]).await.contains("warning"));
-        }
-        for (holder, is_last) in [("user:ann", false), ("ip:127.0.0.1", true)] {
-            let printed = output(&cluster, &["role", "revoke", "admin", holder]).await;
-            assert_eq!(printed.contains("no identity has the role admin"), is_last, "{printed}");
-        }
-        Ok(())
-    })
-}
-
-#[test]
-fn an_instance_without_traffic_names_the_step_that_excludes_it() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        for line in [
-            "register shop/web a --persistent --port 1 --release v1",
-            "register shop/web b --persistent --port 2 --release v1",
-            "register shop/web c --persistent --port 3 --release v1 --priority 1",
-            "register shop/web d --persistent --port 4 --release v2",
-            "maintenance shop/web b",
-            "policy shop/web --split v1=100",
-        ] {
-            output(&cluster, &["service"].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).await;
-        }
-        let show = ["service", "show", "shop/web", "--traffic"];
-        let shown = run_json(&cluster, &show).await;
-        let steps =
-            shown["instances"].as_array().expect("a list").iter().map(|row| row["excluded_by"].clone());
-        assert_eq!(steps.collect::<Value>(), json!([null, "health", "nearness", "split"]));
-        assert!(output(&cluster, &show).await.contains("no traffic (split)"));
-        assert!(output(&cluster, &["service", "show", "web"]).await.contains("shop/web"));
-        Ok(())
-    })
-}
-
-#[test]
-fn a_path_may_end_in_a_slash() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
-        assert_eq!(output(&cluster, &["create", "/apps/"]).await, "/apps\n");
-        assert_eq!(output(&cluster, &["create", "--sequential", "/apps/"]).await, "/apps/0000000000\n");
-        assert_eq!(output(&cluster, &["ls", "/apps/"]).await, "0000000000\n");
         Ok(())
     })
 }

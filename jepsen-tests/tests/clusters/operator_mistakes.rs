@@ -1,9 +1,8 @@
-//! Commands and settings that are easy to get wrong must do what the operator means, or say that they cannot.
+//! Changes of membership that are easy to get wrong, and commands that meet a failing or a damaged disk.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::SystemTime;
 
 use jepsen_tests::cluster::admin::status;
@@ -12,8 +11,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate_proto::v1::MemberRole;
 
-use crate::backup::output_text;
-use crate::backup_ownership::{expect, until_printed};
+use crate::cli::{expect, printed, until_printed};
 use crate::stale_member::eventually;
 
 #[test]
@@ -54,8 +52,8 @@ fn a_replacement_keeps_the_role_and_prints_no_steps_if_rejected() -> Result<(), 
         let add = format!("cluster add 4 --peer {} --client {}", running.peer, running.client);
         assert!(expect(&cluster, 2, &add).await.contains("member 1 is running at"));
         for ids in ["9 3", "2 1", "2 2"] {
-            let printed = expect(&cluster, 2, &format!("cluster replace {ids} {addresses}")).await;
-            assert!(!printed.contains("Start member"), "{printed}");
+            let text = expect(&cluster, 2, &format!("cluster replace {ids} {addresses}")).await;
+            assert!(!text.contains("Start member"), "{text}");
         }
         cluster.launch(3)?;
         // The second command repeats a completed replacement, as a client does after a timeout.
@@ -74,42 +72,6 @@ fn a_replacement_keeps_the_role_and_prints_no_steps_if_rejected() -> Result<(), 
 }
 
 #[test]
-fn a_named_cluster_wins_over_the_environment() -> Result<(), Failure> {
-    run_local(async {
-        let (named, exported) =
-            (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
-        let config = tempfile::tempdir()?;
-        std::fs::create_dir(config.path().join("quorate"))?;
-        let file = format!("[clusters.test]\nendpoints = [\"{}\"]\n", named.member(1).client);
-        std::fs::write(config.path().join("quorate/config.toml"), file)?;
-        let quorate = Binaries::find()?.quorate;
-        let endpoints = format!("--endpoints {} lock /lock --", named.member(1).client);
-        for (prefix, path, written, untouched) in [
-            ("--cluster test", "/meant", &named, &exported),
-            ("--cluster test lock /lock --", "/locked", &named, &exported),
-            ("--cluster test elect /election --", "/elected", &named, &exported),
-            ("--cluster test service register web a --port 80 --", "/registered", &named, &exported),
-            // Without `--cluster`, the nested command inherits the environment unchanged.
-            (endpoints.as_str(), "/inherited", &exported, &named),
-        ] {
-            let mut command = Command::new(&quorate);
-            command
-                .env("XDG_CONFIG_HOME", config.path())
-                .env("QUORATE_ENDPOINTS", &exported.member(1).client);
-            command.args(prefix.split(' '));
-            if prefix.ends_with("--") {
-                command.arg(&quorate);
-            }
-            let output = command.args(["create", path]).output()?;
-            assert!(output.status.success(), "{prefix}: {}", output_text(&output));
-            expect(written, 0, &format!("get {path}")).await;
-            expect(untouched, 3, &format!("get {path}")).await;
-        }
-        Ok(())
-    })
-}
-
-#[test]
 fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
     run_local(async {
         let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
@@ -118,8 +80,8 @@ fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
         Faults::fail_nth_sync(&mut command, 1, directory.path())?;
         command.env("QUORATE_ENDPOINTS", &cluster.member(1).client);
         let output = command.args(["backup", "run", "--once", "--to"]).arg(&location).output()?;
-        assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
-        assert!(output_text(&output).contains("nothing was saved"), "{}", output_text(&output));
+        assert_eq!(output.status.code(), Some(1), "{}", printed(&output));
+        assert!(printed(&output).contains("nothing was saved"), "{}", printed(&output));
         assert_eq!(std::fs::read_dir(&location)?.count(), 0);
         Ok(())
     })
@@ -135,7 +97,7 @@ fn a_restore_does_not_crash_whichever_sync_fails() -> Result<(), Failure> {
         Faults::fail_nth_sync(&mut command, nth, directory.path())?;
         command.args(["restore", "--snapshot", snapshot, "--member-id", "1", "--data-dir"]);
         let output = command.arg(directory.path().join("data")).output()?;
-        let text = output_text(&output);
+        let text = printed(&output);
         if !text.contains("injected a sync failure") {
             assert!(nth > 1 && output.status.success(), "{text}");
             break;
@@ -144,77 +106,6 @@ fn a_restore_does_not_crash_whichever_sync_fails() -> Result<(), Failure> {
         assert!(matches!(output.status.code(), Some(0 | 1)), "sync {nth}: {text}");
     }
     Ok(())
-}
-
-#[test]
-fn a_killed_restore_can_be_repeated_and_no_other_file_is_deleted() -> Result<(), Failure> {
-    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/released/0.3.0/snapshot");
-    let (directory, quorated) = (tempfile::tempdir()?, Binaries::find()?.quorated);
-    let data = directory.path().join("missing/data");
-    let restore = |snapshot: &str| {
-        let mut command = Command::new(&quorated);
-        command.args(["restore", "--snapshot", snapshot, "--member-id", "1", "--data-dir"]).arg(&data);
-        command
-    };
-    let mut killed = restore("-").stdin(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    // This exceeds the pipe's buffer, so the restore has begun its copy when the write returns.
-    killed.stdin.as_mut().expect("a pipe").write_all(&vec![0; 4 << 20])?;
-    killed.kill()?;
-    killed.wait()?;
-    // A later kill also leaves a part of the checkpoint.
-    std::fs::create_dir(data.join("checkpoint"))?;
-    std::fs::write(data.join("checkpoint/db"), "partial")?;
-
-    let is_rejected =
-        || restore(snapshot).output().map(|output| output_text(&output).contains("is not empty"));
-    std::fs::write(data.join("notes"), "")?;
-    assert!(is_rejected()? && data.join("checkpoint/db").exists());
-    std::fs::remove_file(data.join("notes"))?;
-    let inside = data.join("checkpoint/snapshot");
-    std::fs::copy(snapshot, &inside)?;
-    assert!(!restore(&inside.to_string_lossy()).output()?.status.success() && inside.exists());
-    let checked =
-        Command::new(&quorated).args(["check", "--member-id", "1", "--data-dir"]).arg(&data).output()?;
-    assert!(output_text(&checked).contains("run it again"), "{}", output_text(&checked));
-    let output = restore(snapshot).output()?;
-    assert!(output.status.success(), "{}", output_text(&output));
-    assert!(is_rejected()?);
-    std::fs::remove_file(data.join("founding"))?;
-    assert!(is_rejected()?, "a member that has lost one file is not an unfinished restore");
-    Ok(())
-}
-
-#[test]
-fn restoring_the_root_leaves_revoked_access_revoked() -> Result<(), Failure> {
-    run_local(async {
-        let options = Options::members(1).flag("--super-identities", "ip:127.0.0.1");
-        let (cluster, directory) = (Cluster::start(options).await?, tempfile::tempdir()?);
-        let location = directory.path().display().to_string();
-        expect(&cluster, 0, "role grant operator x509:CN=revoked").await;
-        expect(&cluster, 0, "create /app before").await;
-        expect(&cluster, 0, &format!("backup run --once --to {location}")).await;
-        expect(&cluster, 0, "role revoke operator x509:CN=revoked").await;
-        expect(&cluster, 0, "role grant reader x509:CN=granted").await;
-        expect(&cluster, 0, "set /app after").await;
-        let restore = format!("backup restore --from {location} --subtree");
-        assert!(expect(&cluster, 0, &format!("{restore} / --delete")).await.contains("left as they are"));
-        assert!(expect(&cluster, 0, "get /app").await.contains("before"));
-        let roles = expect(&cluster, 0, "role list").await;
-        assert!(roles.contains("CN=granted") && !roles.contains("CN=revoked"), "{roles}");
-        expect(&cluster, 0, &format!("{restore} /quorate/roles")).await;
-        assert!(expect(&cluster, 0, "role list").await.contains("CN=revoked"));
-        Ok(())
-    })
-}
-
-#[test]
-fn a_denied_backup_names_the_role_that_it_needs() -> Result<(), Failure> {
-    run_local(async {
-        let cluster = Cluster::start(Options::members(1).flag("--admin-access", "roles")).await?;
-        let back_up = format!("backup run --once --to {}/backup", cluster.base_dir().display());
-        assert!(expect(&cluster, 6, &back_up).await.contains("role grant operator"));
-        Ok(())
-    })
 }
 
 /// Returns the modification time of everything below `path`.
@@ -236,7 +127,7 @@ fn recover_does_not_write_to_the_surviving_directory() -> Result<(), Failure> {
         let recover = |further: &[&str]| {
             let mut command = Command::new(&quorated);
             command.env("TMPDIR", scratch.path()).current_dir(&scratch).args(["recover", "--from"]).arg(&old);
-            command.args(further).output().map(|output| output_text(&output))
+            command.args(further).output().map(|output| printed(&output))
         };
         assert!(recover(&["--dry-run"])?.contains("is in use by process"));
         cluster.kill(1)?;

@@ -8,11 +8,10 @@ use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 
+use crate::cli::output;
 use crate::fencing::copy_directory;
 use crate::refused_starts::{assert_unchanged, contents};
-use crate::repair::{
-    SEGMENT, TIMEOUT, corrupt, file, output, refusal, start, wait_for_status, write_until_purged,
-};
+use crate::repair::{SEGMENT, TIMEOUT, corrupt, file, refusal, start, wait_for_status, write_until_purged};
 use crate::support::wait_until;
 
 /// Leaves an empty mount point in place of a member's subdirectory `name`.
@@ -204,7 +203,7 @@ fn upgrade(cluster: &mut Cluster, ids: &[u64]) -> Result<(), Failure> {
 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn members_that_the_last_release_has_left_waiting_resume() -> Result<(), Failure> {
+fn members_that_release_0_5_0_has_left_waiting_resume() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = start_released().await?;
         write_until_purged(&cluster, 3).await;
@@ -230,7 +229,7 @@ fn members_that_the_last_release_has_left_waiting_resume() -> Result<(), Failure
 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn the_last_release_opens_a_repaired_directory_but_not_its_old_log() -> Result<(), Failure> {
+fn release_0_5_0_opens_a_repaired_directory_but_not_its_old_log() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = start_released().await?;
         cluster.kill(3)?;

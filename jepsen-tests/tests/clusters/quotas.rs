@@ -8,10 +8,10 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{Client, ErrorKind};
 
-use crate::import::{printed, quorate};
+use crate::cli::{expect, printed};
 
 /// Runs commands as the superuser, on the first member's admin socket.
-pub fn administer(cluster: &Cluster, commands: &[&str]) -> Result<(), Failure> {
+fn administer(cluster: &Cluster, commands: &[&str]) -> Result<(), Failure> {
     let socket = format!("unix:{}", cluster.member(1).data_dir.join("admin.sock").display());
     for command in commands {
         let mut admin = Command::new(Binaries::find()?.quorate);
@@ -48,18 +48,12 @@ fn denied_watches_and_registrations_are_not_charged() -> Result<(), Failure> {
         let third = owner.watch("/shop/inner/c").await.err().map(|error| error.kind());
         assert_eq!(third, Some(ErrorKind::QuotaExceeded), "a deeper quota does not lift its parent's");
 
-        let register =
-            ["service", "register", "web", "one", "--address", "10.0.0.1", "--port", "80", "--persistent"];
+        let register = "service register web one --address 10.0.0.1 --port 80 --persistent";
         // An instance may register 20 times in ten seconds. If these counted, the owner would be throttled.
         for _ in 0..20 {
-            let denied = quorate(&cluster, &register)?;
-            assert_eq!(denied.status.code(), Some(6), "{}", printed(&denied));
+            expect(&cluster, 6, register).await;
         }
-        let registered = quorate(
-            &cluster,
-            &[&["--auth", "digest:ann:secret", "--timeout", "2s"][..], &register].concat(),
-        )?;
-        assert!(registered.status.success(), "{}", printed(&registered));
+        expect(&cluster, 0, &format!("--auth digest:ann:secret --timeout 2s {register}")).await;
         Ok(())
     })
 }

@@ -8,6 +8,8 @@ use jepsen_tests::scenarios::Failure;
 use quorate_proto::v1::ReconcileRequest;
 use quorate_proto::v1::cluster_client::ClusterClient;
 
+use crate::cli::{self, until_printed};
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn prepare(options: Options) -> Result<Cluster, Failure> {
@@ -16,17 +18,10 @@ fn prepare(options: Options) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Runs the CLI, and returns its exit code followed by all its output.
-async fn run(cluster: &Cluster, line: &str) -> Result<String, Failure> {
-    let output = cluster.quorate(&line.split(' ').collect::<Vec<_>>()).await?;
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    Ok(format!("{} {text}", output.status.code().unwrap_or(-1)))
-}
-
-async fn expect(cluster: &Cluster, line: &str, code: char, text: &str) -> Result<(), Failure> {
-    let output = run(cluster, line).await?;
-    assert!(output.starts_with(code) && output.contains(text), "{line}: {output}");
-    Ok(())
+/// Runs a command that must exit with `code` and print `text`.
+async fn expect(cluster: &Cluster, line: &str, code: i32, text: &str) {
+    let printed = cli::expect(cluster, code, line).await;
+    assert!(printed.contains(text), "{line}: {printed}");
 }
 
 async fn until_contains(text: &str, read: impl AsyncFn() -> String) {
@@ -57,22 +52,21 @@ fn only_an_empty_member_is_replaced_and_only_on_request() -> Result<(), Failure>
     run_local(async {
         let mut cluster = prepare(Options::members(3))?;
         cluster.launch_all().await?;
-        expect(&cluster, "cluster can-stop 1 --wait 1m", '0', "can stop").await?;
-        expect(&cluster, "cluster can-stop 9", '3', "no member").await?;
+        expect(&cluster, "cluster can-stop 1 --wait 1m", 0, "can stop").await;
+        expect(&cluster, "cluster can-stop 9", 3, "no member").await;
         cluster.kill(3)?;
-        expect(&cluster, &reconcile(&cluster, &[1, 2, 3], ""), '0', "member 3 does not respond").await?;
-        expect(&cluster, "cluster can-stop 1", '1', "cannot stop").await?;
-        expect(&cluster, "cluster can-stop 3", '0', "already down").await?;
-        expect(&cluster, &reconcile(&cluster, &[1, 2], ""), '2', "--allow-fewer-than-three").await?;
+        expect(&cluster, &reconcile(&cluster, &[1, 2, 3], ""), 0, "member 3 does not respond").await;
+        expect(&cluster, "cluster can-stop 1", 1, "cannot stop").await;
+        expect(&cluster, "cluster can-stop 3", 0, "already down").await;
+        expect(&cluster, &reconcile(&cluster, &[1, 2], ""), 2, "--allow-fewer-than-three").await;
         let typo = cluster.member(3).client.clone();
-        expect(&cluster, &reconcile(&cluster, &[1, 2], &format!(",{typo} --wait 0s")), '5', &typo).await?;
+        expect(&cluster, &reconcile(&cluster, &[1, 2], &format!(",{typo} --wait 0s")), 5, &typo).await;
 
         cluster.launch_empty(Some(3))?;
         until_waiting(&cluster, 4, "not in the cluster yet").await;
-        expect(&cluster, &reconcile(&cluster, &[1, 2, 4], " --dry-run"), '0', "replacing member 3").await?;
+        expect(&cluster, &reconcile(&cluster, &[1, 2, 4], " --dry-run"), 0, "replacing member 3").await;
         cluster.kill(2)?;
-        expect(&cluster, &reconcile(&cluster, &[1, 2, 4], " --wait 0s --timeout 2s"), '5', "unavailable")
-            .await?;
+        expect(&cluster, &reconcile(&cluster, &[1, 2, 4], " --wait 0s --timeout 2s"), 5, "unavailable").await;
         cluster.restart(2).await?;
         assert_eq!(
             admin::status(&cluster.member(1).client).await.expect("the member responds").members.len(),
@@ -111,13 +105,13 @@ fn removed_members_return_under_new_ids_whether_they_were_running_or_not() -> Re
         cluster.kill(3)?;
         let leader = cluster.leader().await?;
         let shrink = reconcile(&cluster, &[3 - leader], " --allow-fewer-than-three");
-        expect(&cluster, &shrink, '0', "matches").await?;
+        expect(&cluster, &shrink, 0, "matches").await;
         cluster.launch(3)?;
         for id in [leader, 3] {
             until_waiting(&cluster, id, "not in the cluster yet").await;
             assert!(cluster.member(id).data_dir.join("removed/log").is_dir());
         }
-        expect(&cluster, &reconcile(&cluster, &[1, 2, 3], ""), '0', "matches").await?;
+        expect(&cluster, &reconcile(&cluster, &[1, 2, 3], ""), 0, "matches").await;
         assert_eq!(admin::status(&cluster.member(3).client).await.expect("the member responds").member_id, 5);
         Ok(())
     })
@@ -128,7 +122,7 @@ fn a_removed_member_does_not_bootstrap_another_cluster() -> Result<(), Failure> 
     run_local(async {
         let mut cluster = prepare(Options::members(2))?;
         cluster.launch_all().await?;
-        expect(&cluster, &reconcile(&cluster, &[1], " --allow-fewer-than-three"), '0', "matches").await?;
+        expect(&cluster, &reconcile(&cluster, &[1], " --allow-fewer-than-three"), 0, "matches").await;
         until_waiting(&cluster, 2, "not in the cluster yet").await;
         cluster.kill(1)?;
         cluster.wipe(1)?;
@@ -171,16 +165,15 @@ fn the_initial_access_applies_once_and_a_difference_is_reported() -> Result<(), 
         let options = Options::members(3).flag("--initial-default-access", "deny");
         let mut cluster =
             Cluster::start(options.flag("--initial-admin-password-file", file.path().display())).await?;
-        expect(&cluster, "create /anonymous", '6', "denied").await?;
-        expect(&cluster, "--auth user:admin:first-password policy set --default-access allow", '0', "")
-            .await?;
+        expect(&cluster, "create /anonymous", 6, "denied").await;
+        expect(&cluster, "--auth user:admin:first-password policy set --default-access allow", 0, "").await;
         std::fs::write(&file, "second-password")?;
         cluster.kill(1)?;
         cluster.restart(1).await?;
-        expect(&cluster, "create /anonymous", '0', "").await?;
+        expect(&cluster, "create /anonymous", 0, "").await;
         for key in ["initial_default_access", "initial_admin_password_file"] {
             let check = "--auth user:admin:first-password cluster check";
-            until_contains(key, async || run(&cluster, check).await.unwrap_or_default()).await;
+            until_printed(&cluster, check, key).await;
         }
         Ok(())
     })

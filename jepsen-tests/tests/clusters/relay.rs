@@ -2,28 +2,20 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Forwards connections to `target`, and delays the start of each response stream by `delay`. Runs until
-/// aborted.
-pub fn relay(listener: TcpListener, target: String, delay: Duration) -> JoinHandle<()> {
+/// Forwards connections to `target`. Runs until aborted.
+pub fn relay(listener: TcpListener, target: String) -> JoinHandle<()> {
     spawn_local(async move {
-        while let Ok((caller, _)) = listener.accept().await {
+        while let Ok((mut caller, _)) = listener.accept().await {
             let target = target.clone();
             spawn_local(async move {
-                let member = TcpStream::connect(target).await?;
-                let (mut from_client, mut to_client) = caller.into_split();
-                let (mut from_member, mut to_member) = member.into_split();
-                let back = async {
-                    sleep(delay).await;
-                    copy(&mut from_member, &mut to_client).await
-                };
-                tokio::try_join!(copy(&mut from_client, &mut to_member), back)
+                copy_bidirectional(&mut caller, &mut TcpStream::connect(target).await?).await
             });
         }
     })

@@ -12,6 +12,7 @@ use jepsen_tests::scenarios::Failure;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::files::DiskFiles;
 
+use crate::cli::output;
 use crate::fencing::copy_directory;
 use crate::support::wait_until;
 
@@ -47,11 +48,6 @@ pub fn corrupt_entry(cluster: &Cluster, text: &[u8]) -> std::io::Result<()> {
         .write(true)
         .open(file(cluster, 1, SEGMENT))?
         .write_all_at(b"?", offset_in_log(cluster, text)?)
-}
-
-pub async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.quorate(arguments).await.expect("the CLI runs");
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
 }
 
 /// Writes until member `id` cannot rebuild its checkpoint from its log.

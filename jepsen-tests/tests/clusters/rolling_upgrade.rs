@@ -8,8 +8,8 @@ use jepsen_tests::scenarios::{Failure, mixed_leaders, mixed_snapshots, rolling_u
 use quorate::Client;
 use quorate::registry::{KeyOptions, PointsPerWeight};
 
+use crate::cli::{run_json, wait};
 use crate::faults::is_valid;
-use crate::links::{run_json, wait};
 
 /// Returns the other releases that can form a cluster with this build. Release 0.1.0 has another peer protocol.
 fn earlier_releases() -> impl Iterator<Item = Release> {

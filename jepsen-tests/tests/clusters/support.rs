@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest that a test waits for a condition.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until `poll` returns a value.
 pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {

@@ -10,10 +10,9 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use serde_json::Value;
 
+use crate::cli::output;
 use crate::refused_starts::{assert_unchanged, contents, sled_file};
-use crate::repair::{
-    SEGMENT, corrupt, corrupt_entry, file, offset_in_log, output, start, write_until_purged,
-};
+use crate::repair::{SEGMENT, corrupt, corrupt_entry, file, offset_in_log, start, write_until_purged};
 
 pub fn quorated(arguments: &[&str], directory: &Path) -> Result<Command, Failure> {
     let mut command = Command::new(Binaries::find()?.quorated);

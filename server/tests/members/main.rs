@@ -5,14 +5,11 @@
 //! again.
 
 mod accounts;
-mod admin_password;
 mod bootstrap;
 mod certificate_trust;
-mod config_check;
 mod console;
 mod console_changes;
 mod consul;
-mod dev;
 mod disk_reserve;
 mod disk_space;
 mod divergent_state;

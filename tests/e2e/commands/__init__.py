@@ -1,1 +1,1 @@
-"""Uses the command line and the server's settings as a newcomer would."""
+"""Tests the command line, with its backups, restores and copies, and the server's settings."""

@@ -100,3 +100,15 @@ def test_another_programs_change_is_a_gap_unless_all_records_are_still_read(audi
     create_and_audit(audited, "/a")
     run("sh", "-c", command, log)
     assert [gap in sentence for sentence in create_and_audit(audited, "/b")["gaps"]] == ([True] if gap else [])
+
+
+def test_an_id_from_the_audit_log_closes_no_other_session(log, stack, connect):
+    cluster = stack.enter_context(Cluster(1, f"--audit-log={log}", frontends=["zookeeper"]))
+    clients = [connect(cluster)]
+    while clients[-1].client_id[0] < 0x12:
+        clients.append(connect(cluster))
+    clients[-1].create("/audited")
+    eventually(lambda: '"session":"12","session_id":"0x12"' in log.read_text())
+    rejection = cluster.cli.attempt("session", "close", "12").stderr
+    assert "names two sessions" in rejection and "session close 0x12" in rejection
+    assert len(cluster.cli("session", "list")["sessions"]) == len(clients)

@@ -106,3 +106,21 @@ def test_a_file_that_the_kernel_rejects_ends_as_in_a_shell(cluster, work, conten
     program.chmod(0o755)
     result = cluster.cli.attempt("lock", "/executed", "--", program)
     assert (result.returncode, "Exec format error" in result.stderr) == (code, code == 126)
+
+
+def test_a_named_cluster_wins_over_the_environment(cluster, other, work, monkeypatch):
+    (work / "quorate").mkdir()
+    (work / "quorate/config.toml").write_text(f'[clusters.test]\nendpoints = ["{cluster.endpoints[0]}"]\n')
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(work))
+    monkeypatch.setenv("QUORATE_ENDPOINTS", other.endpoints[0])
+    for prefix, path, written, untouched in (
+        ("--cluster test", "/meant", cluster, other),
+        ("--cluster test lock /lock -- quorate", "/locked", cluster, other),
+        ("--cluster test elect /election -- quorate", "/elected", cluster, other),
+        ("--cluster test service register named a --port 80 -- quorate", "/registered", cluster, other),
+        # Without `--cluster`, the child inherits the environment unchanged.
+        (f"--endpoints {cluster.endpoints[0]} lock /lock -- quorate", "/inherited", other, cluster),
+    ):
+        run(QUORATE, *prefix.split(), "create", path)
+        written.cli.expect(0, "get", path)
+        untouched.cli.expect(3, "get", path)

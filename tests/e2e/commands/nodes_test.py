@@ -1,6 +1,7 @@
 """Commands act on the nodes that their user means, and ignore no input."""
 
 import fcntl
+import json
 import os
 import signal
 import struct
@@ -8,7 +9,6 @@ import subprocess
 import termios
 
 import pytest
-from kazoo.client import KazooClient
 
 from support.cluster import Cluster
 from support.command_line import QUORATE, Quorate, attempt, run
@@ -57,6 +57,30 @@ def test_put_creates_or_sets_any_text(cluster):
     for text in ("@ann", "-", "--help", ""):
         cluster.cli("put", "/any/text", "--text", text)
         assert cluster.cli.run("get", "/any/text") == text
+
+
+def test_get_prints_any_bytes_unchanged(cluster, connect):
+    value = bytes(range(256)) + b"\n\n"
+    connect(cluster).create("/bytes", value)
+    assert subprocess.check_output([*cluster.cli.command, "get", "/bytes"]) == value
+
+
+@pytest.mark.parametrize(
+    ("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\n"), ("utf-8", "\r\n"), ("utf-8", "\r"), ("utf-16", "\n")]
+)
+def test_scripts_work_as_editors_save_them(cluster, encoding, newline):
+    def run_script(command, *lines):
+        subprocess.run([*cluster.cli.command, *command], input=newline.join([*lines, ""]).encode(encoding), check=True)
+
+    run_script(["txn", "-"], "# two nodes", "create /saved ä", "create /saved/below")
+    assert (cluster.cli.run("get", "/saved"), cluster.cli.run("ls", "/saved")) == ("ä", "below\n")
+    run_script(["shell"], "delete -r /saved")
+    cluster.cli.expect(3, "get", "/saved")
+
+
+def test_an_empty_transaction_and_a_missing_argument_are_usage_errors(cluster):
+    assert cluster.cli.attempt("txn", "-", stdin="# nothing\n").returncode == 2
+    assert json.loads(cluster.cli.attempt("-o", "json", "get").stderr)["error"]["kind"] == "usage"
 
 
 def test_piped_input_that_is_not_stored_causes_a_warning(cluster):
@@ -156,13 +180,25 @@ def test_diff_shows_distant_changes(cluster):
     assert "timeout=30" in shown and "tls=false" in shown and len(shown) < 300
 
 
-def test_locks_shows_the_elections_of_other_libraries(cluster, stack):
-    client = KazooClient(cluster.addresses("zookeeper")[0])
-    client.start()
-    stack.callback(client.stop)
+def test_locks_shows_the_elections_of_other_libraries(cluster, connect):
+    client = connect(cluster)
     for prefix in ("curator/_c_1-latch-", "solr/7205-host:8983_solr-n_", "bookkeeper/V_") * 2:
         client.create(f"/elections/{prefix}", ephemeral=True, sequence=True, makepath=True)
     assert [(lock["holders"], lock["waiters"]) for lock in cluster.cli("locks", "/elections")["locks"]] == [(1, 1)] * 3
+
+
+def test_locks_shows_the_semaphores_of_kazoo_and_curator(member, connect):
+    ann, bob = connect(member), connect(member)
+    ann.create("/kazoo", b"2")
+    for parent, number in ("/kazoo", 1), ("/kazoo", 2), ("/group", 3):
+        ann.create(f"{parent}/{number:032x}", ephemeral=True, makepath=True)
+    for client, prefix in (ann, "leases/_c_1-lease-"), (bob, "locks/_c_2-lock-"), (bob, "leases/_c_3-lease-"):
+        client.create(f"/curator/{prefix}", ephemeral=True, sequence=True, makepath=True)
+    assert [(lock["path"], lock["kind"], lock["holders"], lock["waiters"]) for lock in member.cli("locks")["locks"]] == [
+        ("/curator/leases", "semaphore", 1, 1),
+        ("/curator/locks", "exclusive", 1, 0),
+        ("/kazoo", "semaphore", 2, 0),
+    ]
 
 
 def test_an_admin_sees_who_changed_a_node_and_why_an_instance_gets_no_traffic(cluster, work, stack, monkeypatch):

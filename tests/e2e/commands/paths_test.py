@@ -23,3 +23,9 @@ def test_put_does_not_overwrite_the_parent_of_a_missing_name(cluster):
     assert cluster.cli.attempt("put", "/config/", "value").returncode == 2
     assert cluster.cli.run("get", "/config") == "kept"
     assert "ends in a slash" in cluster.cli.attempt("cp", "/config", "/copy/", "--delete").stderr
+
+
+def test_a_path_may_end_in_a_slash(cluster):
+    assert cluster.cli.expect(0, "create", "/queue/") == "/queue\n"
+    assert cluster.cli.expect(0, "create", "--sequential", "/queue/") == "/queue/0000000000\n"
+    assert cluster.cli.expect(0, "ls", "/queue/") == "0000000000\n"

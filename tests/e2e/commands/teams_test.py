@@ -1,4 +1,4 @@
-"""A team owns what it was given, and keeps its limits and its locks."""
+"""A team owns what it was given, and keeps its limits and its locks. Mistakes with roles are explained."""
 
 from support.command_line import Quorate
 
@@ -32,3 +32,23 @@ def test_a_lock_moves_to_another_member_at_the_limit(cluster):
         holder.stdin.close()
         assert holder.wait() == 0
     assert cluster.superuser("locks")["locks"] == []
+
+
+def test_a_denial_names_the_rule_or_the_acl(member):
+    member.superuser("create", "/shop")
+    member.superuser("create", "/fixed", "--acl=world:anyone:r")
+    member.superuser("role", "allow", "shop", "cdrw", "/shop")
+    assert "a rule of role shop restricts the path: cdrw /shop" in member.cli.denial("get", "/shop")
+    hint = '"hint":"write, admin: not granted by the ACL of /fixed"'
+    assert hint in member.cli.denial("-o", "json", "set", "/fixed", "x")
+
+
+def test_a_mistyped_role_and_the_loss_of_the_last_admin_get_a_warning(member):
+    def role(*arguments):
+        return member.superuser.expect(0, "role", *arguments)
+
+    assert "permits nothing" in role("grant", "admins", "ip:127.0.0.1")
+    for holder in "ip:127.0.0.1", "user:ann":
+        assert "warning" not in role("grant", "admin", holder)
+    assert "no identity has the role admin" not in role("revoke", "admin", "user:ann")
+    assert "no identity has the role admin" in role("revoke", "admin", "ip:127.0.0.1")
