@@ -1,13 +1,19 @@
 """The audit log names what was touched, and what it lacks."""
 
 import json
+import os
+import time
 
+import grpc
 import pytest
 
+from quorate.v1 import znodes_pb2, znodes_pb2_grpc
 from support.cluster import Cluster
 from support.command_line import run
 from support.polling import eventually
 from support.ports import free_port
+
+from .conftest import open_channel
 
 
 @pytest.fixture
@@ -41,6 +47,24 @@ def test_an_export_is_recorded_with_its_path(audited, log):
         return [record.get("path") for record in records if record["what"] == "bulk_read"]
 
     eventually(lambda: "/private" in read_paths())
+
+
+def test_a_throttled_write_is_recorded_only_if_it_is_really_rejected(audited, log, stack):
+    audited.cli("create", "/limited")
+    audited.cli("quota", "set", "/limited", "--writes=1")
+    znodes = znodes_pb2_grpc.ZnodesStub(open_channel(audited, stack))
+    request_id = {"issued_at_ms": time.time_ns() // 1_000_000, "nonce": os.urandom(16)}
+    first = znodes_pb2.SetRequest(path="/limited", request_id=request_id)
+    response, rejections = znodes.Set(first), 0
+    while rejections < 10:
+        try:
+            znodes.Set(znodes_pb2.SetRequest(path="/limited"))
+        except grpc.RpcError:
+            rejections += 1
+        # A retry gets its first response, although the quota is used up.
+        assert znodes.Set(first) == response
+    create_and_audit(audited, "/last")
+    assert log.read_text().count('"outcome":"Overloaded"') == rejections
 
 
 def test_lost_records_are_reported_during_the_fault_and_after_it(audited, log, work):

@@ -1,10 +1,15 @@
 """The session protocol for a team's client: throttled writes, a withdrawn right, and large values."""
 
+import os
+import shutil
 import time
 
+import grpc
 import pytest
+from kazoo.security import make_acl
 
 from quorate.v1 import common_pb2
+from support.command_line import run
 from support.polling import TIMEOUT, eventually
 
 from .shared import Host, Shared, Stream
@@ -87,6 +92,36 @@ def test_a_new_stream_does_not_prolong_a_denied_claim(host):
         resumed.send(requests=[{"xid": 1, "claim": claim}])
         (notice,) = next(resumed.call).notices
         assert (notice.state, notice.error.kind) == (state, common_pb2.ERROR_KIND_NO_AUTH)
+
+
+@pytest.mark.unshare("--user", "--map-root-user", "--mount")
+def test_a_denied_watch_ends_a_read_only_stream_as_unavailable_so_that_its_client_reconnects(stack):
+    cluster = Shared(1)
+    data, ballast = cluster.directory / "1", cluster.directory / "ballast"
+    run("mount", "--types=tmpfs", "--options=size=256m", "tmpfs", cluster.directory)
+    host = stack.enter_context(Host(stack.enter_context(cluster).team("shop"), 2))
+    host.kazoo.create(NODE)
+
+    def read_only_stream():
+        stream = Stream(host, with_claims=True)
+        return stream.connected.HasField("read_only") and stream
+
+    def is_ended_by_the_denial():
+        cluster.root.run("acl", "set", NODE, "world:anyone:ra")
+        with ballast.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(data).free - (1 << 20))
+        stream = eventually(read_only_stream, interval=0.5)
+        stream.send(requests=[{"xid": 1, "add_watch": {"id": 1, "path": NODE, "kind": "WATCH_KIND_PERSISTENT"}}])
+        assert not next(stream.replies).HasField("error")
+        # This write waits for disk space. It then races with the stream's own check of whether writes work again.
+        host.kazoo.set_acls_async(NODE, [make_acl("world", "anyone", admin=True)])
+        ballast.unlink()
+        with pytest.raises(grpc.RpcError) as ended:
+            list(stream.messages)
+        assert ended.value.code() == grpc.StatusCode.UNAVAILABLE
+        return "lost its READ permission" in ended.value.details()
+
+    eventually(is_ended_by_the_denial)
 
 
 def test_values_that_are_outdated_by_the_time_of_the_receipt_are_not_sent(host):
