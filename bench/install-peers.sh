@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Downloads the newest ZooKeeper and etcd from Debian sid into target/peers, for `quorate-bench compare`.
+# Downloads the newest ZooKeeper and etcd from Debian sid into target/peers, for run.py.
 #
 # Installs no packages and leaves the system's APT sources unchanged. Requires apt-get, python3 and java.
 set -euo pipefail

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds quorated with profile-guided optimisation: makes an instrumented build, runs a training load on three members on
-# loopback, and rebuilds with the collected profile. Installs quorated and quorate-bench in target/tuned.
+# loopback, and rebuilds with the collected profile. Installs quorated in target/tuned. Needs Python 3.11.
 # The steps follow https://doc.rust-lang.org/rustc/profile-guided-optimization.html
 #
 # Arguments are passed to cargo, for example `--no-default-features`.
@@ -51,7 +51,7 @@ echo "2/4 building the instrumented server" >&2
 build "-Cprofile-generate=$work/profile"
 
 echo "3/4 running the training load" >&2
-QUORATED=$built "$target/dist/quorate-bench" train
+QUORATED=$built RUST_CLIENT=$target/dist/quorate-bench bench/run.py train
 "$profdata" merge --output "$work/profile.profdata" "$work/profile"
 
 echo "4/4 building the optimised server" >&2
@@ -61,5 +61,7 @@ if [[ $host == x86_64-unknown-linux-gnu ]]; then tuning+=("-Clink-arg=-Wl,-z,kee
 build "${tuning[@]}"
 
 mkdir -p "$target/tuned"
-install "$built" "$target/dist/quorate-bench" "$target/tuned"
+install "$built" "$target/tuned"
+# The benchmark names the build in the captions of its tables.
+echo profile-guided >"$target/tuned/build.txt"
 echo "$target/tuned/quorated"

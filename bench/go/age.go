@@ -1,18 +1,13 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"flag"
 	"fmt"
-	"log"
 	"math"
 	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	pb "quorate.invalid/quorate/quoratepb"
 )
@@ -21,83 +16,35 @@ const (
 	agedPath = "/aged"
 	// churnedService is where the ended sessions had their instances.
 	churnedService = "churned"
-	// ageAttempts lets ageing outlast an election.
-	ageAttempts = 50
 )
 
-// history is what a cluster gets besides a full change log.
-type history struct {
-	services, endedSessions int
-	fillsRequestTable       bool
-}
-
-var fullHistory = history{services: 10_000, endedSessions: 5000, fillsRequestTable: true}
-
-func historyFlags() *history {
-	h := fullHistory
-	flag.IntVar(&h.services, "services", h.services, "services to register, with one instance each")
-	flag.IntVar(&h.endedSessions, "sessions", h.endedSessions, "leases that register an instance and end")
-	flag.BoolVar(&h.fillsRequestTable, "request-table", h.fillsRequestTable, "fill the request table for nine minutes")
-	return &h
-}
-
-// ageCommand ages a running cluster, for other benchmarks. It leaves its nodes and services behind.
-func ageCommand(ctx context.Context) error {
-	h := historyFlags()
-	flag.Parse()
-	if flag.NArg() != 1 || min(h.services, h.endedSessions) < 0 {
-		return errors.New("usage: age [FLAG...] HOST:PORT, with counts of 0 or more")
-	}
-	if err := age(ctx, flag.Arg(0), *h); err != nil {
-		return err
-	}
-	return awaitCheckpoint(ctx, flag.Arg(0))
-}
-
-func (t *testbed) age(ctx context.Context, h history) error {
-	return age(ctx, t.cluster.members[0].grpc.address(), h)
-}
-
-func age(ctx context.Context, address string, h history) error {
-	conn, err := newGRPC(address)
+// age takes SERVICES SESSIONS FILL. It fills the change log, registers services with one instance each, and ends
+// sessions that had registered one. If FILL is true, it also fills the request table for nine minutes.
+func (p *program) age(ctx context.Context, args arguments) (figures, error) {
+	ctx, disconnect := context.WithCancel(ctx)
+	defer disconnect()
+	conn, err := dialGRPC(ctx, p.endpoints[0])
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer conn.Close()
-	a := ager{newStubs(conn), h}
+	a := ager{
+		stubs: newStubs(conn), services: args.number(0), endedSessions: args.number(1),
+		fillsRequestTable: args[2] == "true",
+	}
 	// The registry's changes come last, so that they stay in the change log.
-	steps := []func(context.Context) error{
-		a.createNode, a.fillRequestTable, a.fillChangeLog, a.endSessions, a.addServices, a.report,
-	}
+	steps := []func(context.Context) error{a.createNode, a.fillRequestTable, a.fillChangeLog, a.endSessions, a.addServices}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			return fmt.Errorf("ageing %s: %w", address, err)
+			return nil, err
 		}
 	}
-	return nil
-}
-
-// awaitCheckpoint waits until a member has stored its current state, so that this work is not measured later.
-func awaitCheckpoint(ctx context.Context, address string) error {
-	conn, err := newGRPC(address)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	var applied uint64
-	for sleep(ctx, retryDelay) {
-		response, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
-		applied = cmp.Or(applied, response.GetAppliedIndex())
-		if err != nil || response.CheckpointIndex >= applied {
-			return err
-		}
-	}
-	return context.Cause(ctx)
+	return nil, nil
 }
 
 type ager struct {
 	stubs
-	history
+	services, endedSessions int
+	fillsRequestTable       bool
 }
 
 func (a ager) createNode(ctx context.Context) error {
@@ -161,15 +108,6 @@ func (a ager) addServices(ctx context.Context) error {
 	})
 }
 
-func (a ager) report(ctx context.Context) error {
-	response, err := a.admin.Status(ctx, &pb.StatusRequest{})
-	if counts := response.GetCounts(); err == nil {
-		const format = "aged: %d nodes, %d request ids, %d KiB in the change log"
-		log.Printf(format, counts.Znodes, counts.RequestIds, counts.ChangeLogBytes>>10)
-	}
-	return err
-}
-
 func otherService(n int) string { return fmt.Sprint("other-", n) }
 
 func ttlCheck() []*pb.InstanceCheck {
@@ -180,16 +118,4 @@ func ttlCheck() []*pb.InstanceCheck {
 func repeatedSets(path string, count int) *pb.MultiRequest {
 	set := &pb.MultiOperation_SetData{SetData: &pb.SetData{Path: path, Data: smallValue}}
 	return &pb.MultiRequest{Operations: slices.Repeat([]*pb.MultiOperation{{Operation: set}}, count)}
-}
-
-// insist repeats a write during an election. What it creates may exist already.
-func insist(ctx context.Context, write func() error) (err error) {
-	for range ageAttempts {
-		err = write()
-		if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
-			break
-		}
-		sleep(ctx, retryDelay)
-	}
-	return ignoreCode(err, codes.AlreadyExists)
 }

@@ -3,17 +3,28 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"errors"
+	"log"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
-// callsInFlight is enough for concurrent writes to share log entries.
-const callsInFlight = 64
+const (
+	// callsInFlight is enough for concurrent writes to share log entries.
+	callsInFlight = 64
+	retryDelay    = 200 * time.Millisecond
+	// writeAttempts lets a write outlast an election.
+	writeAttempts = 50
+)
 
 // stubs has the services of Quorate's gRPC API, on one connection.
 type stubs struct {
@@ -55,6 +66,47 @@ func newRequestID(issued time.Time) *pb.RequestId {
 
 // errorOf drops a call's result.
 func errorOf[T any](_ T, err error) error { return err }
+
+func ignore(err, expected error) error {
+	if errors.Is(err, expected) {
+		return nil
+	}
+	return err
+}
+
+func ignoreCode(err error, code codes.Code) error {
+	if status.Code(err) == code {
+		return nil
+	}
+	return err
+}
+
+// insist repeats a write during an election. What it creates may exist already.
+func insist(ctx context.Context, write func() error) (err error) {
+	for range writeAttempts {
+		err = write()
+		if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
+			break
+		}
+		sleep(ctx, retryDelay)
+	}
+	return ignoreCode(err, codes.AlreadyExists)
+}
+
+// retry repeats a call until it succeeds or ctx ends.
+func retry(ctx context.Context, call func() error) {
+	for ctx.Err() == nil {
+		err := call()
+		if err == nil {
+			return
+		}
+		// Retries would turn this into a mere delay. gRPC keeps only the error's text.
+		if strings.Contains(err.Error(), syscall.EMFILE.Error()) {
+			log.Fatalf("raise ulimit -n: %v", err)
+		}
+		sleep(ctx, retryDelay)
+	}
+}
 
 // firstResponse waits for the first response of a stream.
 func firstResponse[T any](stream grpc.ServerStreamingClient[T], err error) error {

@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"strconv"
+
+	"quorate.invalid/quorate"
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
 // Instances are numbered, and an instance's address encodes its number in two octets of three digits. Every API
@@ -25,6 +28,10 @@ func instanceAddress(instance int) string {
 
 func instanceEndpoint(instance int) string {
 	return fmt.Sprint(instanceAddress(instance), ":", servicePort)
+}
+
+func quorateInstance(instance int) *pb.Instance {
+	return quorate.NewInstance(instanceID(instance), instanceAddress(instance), servicePort)
 }
 
 // findInstances calls found for each instance's address in a response.

@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -17,45 +15,16 @@ import (
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
-func closeLibraryClients(clients []*quorate.Client) {
-	// Without a cluster, each client takes a TTL to close.
-	var closing sync.WaitGroup
-	for _, client := range clients {
-		closing.Go(client.Close)
+// libraryConfig returns the settings of a client that logs nothing. The endpoints are separated by commas.
+func libraryConfig(endpoints string, options ...grpc.DialOption) quorate.Config {
+	return quorate.Config{
+		Endpoints: strings.Split(endpoints, ","), Logger: slog.New(slog.DiscardHandler), DialOptions: options,
 	}
-	closing.Wait()
-}
-
-// countExpiredLeases reads the members' metrics, because the library hides an expiry by registering again.
-func (t *testbed) countExpiredLeases(ctx context.Context) error {
-	const metric = "quorate_sessions_expired_total"
-	for _, m := range t.cluster.members {
-		text, err := callHTTP(ctx, http.DefaultClient, "GET", "http://"+m.extra.address()+"/metrics", nil)
-		if err != nil {
-			return err
-		}
-		_, rest, _ := strings.Cut(string(text), "\n"+metric+" ")
-		var count int64
-		if _, err := fmt.Sscan(rest, &count); err != nil {
-			return fmt.Errorf("reading %s: %w", metric, err)
-		}
-		t.expired.Add(count)
-	}
-	return nil
-}
-
-// libraryConfig returns the settings of a client that logs nothing.
-func libraryConfig(members []member, options ...grpc.DialOption) quorate.Config {
-	config := quorate.Config{Logger: slog.New(slog.DiscardHandler), DialOptions: options}
-	for _, m := range members {
-		config.Endpoints = append(config.Endpoints, m.grpc.address())
-	}
-	return config
 }
 
 // followLibrary follows the service with a client of the Go library. An update counts once the library has applied it,
 // and passes the table on as it would to a balancer. There is none, because it would connect to the made-up instances.
-func followLibrary(ctx context.Context, f *follower) error {
+func followLibrary(ctx context.Context, s *subscriber) error {
 	var mu sync.Mutex
 	var received []*pb.WatchRoutingResponse
 	observer := observeRoutes(func(update proto.Message) {
@@ -63,21 +32,21 @@ func followLibrary(ctx context.Context, f *follower) error {
 		defer mu.Unlock()
 		received = append(received, update.(*pb.WatchRoutingResponse))
 	})
-	client, err := quorate.New(ctx, libraryConfig([]member{f.member}, grpc.WithContextDialer(f.dial), observer))
+	client, err := quorate.New(ctx, libraryConfig(s.member.grpc, grpc.WithContextDialer(s.dial), observer))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	testhook.FollowTables(ctx, client, f.service, func(version uint64) {
+	testhook.FollowTables(ctx, client, s.service, func(version uint64) {
 		mu.Lock()
 		defer mu.Unlock()
 		for len(received) > 0 && received[0].Version <= version {
 			var content []byte
-			if f.isSampled {
+			if s.isSampled {
 				// A message that was just decoded can be encoded.
 				content, _ = proto.Marshal(received[0])
 			}
-			f.record(content)
+			s.record(content)
 			received = slices.Delete(received, 0, 1)
 		}
 	})

@@ -1,133 +1,109 @@
-// Deploy measures what it costs a registry to deploy a large service while many clients follow it. Start it with
-// run.sh. It needs Linux.
+// Command bench is the benchmark's client in Go, for Quorate, ZooKeeper and etcd. ../run.py starts the clusters and
+// this program, and ../runner/client.py describes what they exchange.
 //
-// Each workload gets a new cluster of three members on loopback. The workloads are named after the followers' API, and
-// deploy.go describes them. A target skips the workloads whose API it lacks.
-//
-// The subcommands age, growth, soak and fleet measure old and large clusters. Each is in the file of its name.
+// The table of commands below leads to all other files. What a command opens stays open until the input ends.
 package main
 
 import (
+	"bufio"
 	"context"
-	"errors"
-	"flag"
-	"fmt"
+	"encoding/json"
 	"log"
-	"math/rand/v2"
 	"os"
-	"os/signal"
-	"slices"
+	"strconv"
 	"strings"
-	"syscall"
 	"time"
 )
 
-var (
-	errDescriptors = errors.New("out of file descriptors; raise ulimit -n")
-	errExpired     = errors.New("a session has expired")
-)
+// figures is the reply to a command.
+type figures map[string]any
 
-var subcommands = map[string]func(context.Context) error{
-	"age":    ageCommand,
-	"growth": growthCommand,
-	"soak":   soakCommand,
-	"fleet":  fleetCommand,
+// program holds the cluster's addresses, and what earlier commands have opened.
+type program struct {
+	system    string
+	endpoints []string
+
+	store      store
+	deploy     *deploy
+	fleet      *fleet
+	users      []*user
+	registrars []registrar
+	// registered counts the instances of the registrars.
+	registered int
+}
+
+var commands = map[string]func(*program, context.Context, arguments) (figures, error){
+	// Reads and writes, in repeat.go.
+	"populate": (*program).populate,
+	"repeat":   (*program).repeat,
+	"pace":     (*program).pace,
+
+	// A deploy of one service with many subscribers, in deploy.go.
+	"deploy":  (*program).prepareDeploy,
+	"replace": (*program).replaceInstances,
+
+	// Many registrations, in fleet.go.
+	"fleet":         (*program).startFleet,
+	"fleet-deploy":  (*program).deployFleet,
+	"note-sessions": (*program).noteSessions,
+	"outlast":       (*program).outlastSessions,
+	"count-kept":    (*program).countKept,
+
+	// Each kind of request, in age.go, aged.go and soak.go.
+	"age":           (*program).age,
+	"user":          (*program).addUser,
+	"crowd":         (*program).addCrowd,
+	"requests":      (*program).listRequests,
+	"request":       (*program).repeatRequest,
+	"registrars":    (*program).openRegistrars,
+	"registrations": (*program).repeatRegistration,
+	"pass":          (*program).sendPass,
+	"back-up":       (*program).backUp,
+	"leak":          (*program).leak,
+
+	// An operator's calls, in admin.go.
+	"status":       (*program).status,
+	"move-leader":  (*program).moveLeader,
+	"add-observer": (*program).addObserver,
+	"await-write":  (*program).awaitWrite,
 }
 
 func main() {
-	command := deployCommand
-	if len(os.Args) > 1 && subcommands[os.Args[1]] != nil {
-		command = subcommands[os.Args[1]]
-		os.Args = slices.Delete(os.Args, 1, 2)
+	if len(os.Args) != 3 {
+		log.Fatal("usage: bench SYSTEM ENDPOINTS")
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := command(ctx)
-	stop()
+	p := &program{system: os.Args[1], endpoints: strings.Split(os.Args[2], ",")}
+	output := json.NewEncoder(os.Stdout)
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		name, rest, _ := strings.Cut(input.Text(), " ")
+		command, ok := commands[name]
+		if !ok {
+			log.Fatalf("unknown command %q", name)
+		}
+		reply, err := command(p, context.Background(), strings.Fields(rest))
+		if err != nil {
+			log.Fatalf("%s: %v", name, err)
+		}
+		if reply == nil {
+			reply = figures{}
+		}
+		if err := output.Encode(reply); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+// arguments are the words after a command's name.
+type arguments []string
+
+func (a arguments) number(index int) int {
+	number, err := strconv.Atoi(a[index])
 	if err != nil {
 		log.Fatal(err)
 	}
+	return number
 }
 
-func deployCommand(ctx context.Context) error {
-	options, err := parseOptions()
-	if err != nil {
-		return err
-	}
-	report := newReport(options)
-	err = runAll(ctx, options, flag.Args(), report)
-	return errors.Join(err, report.print(os.Stdout))
-}
-
-// target is a product, or one build of it.
-type target struct {
-	name      string
-	workloads []string
-	product
-}
-
-func parseTarget(argument string) (target, error) {
-	if name, program, ok := strings.Cut(argument, "="); ok {
-		workloads := []string{"library", "routing", "watch", "ring", "xds", "consul", "zookeeper"}
-		return target{name, workloads, quorateProduct{program: program}}, nil
-	}
-	peers := map[string]product{"zookeeper": zookeeperProduct{}, "etcd": etcdProduct{}}
-	if peer, ok := peers[argument]; ok {
-		return target{argument, []string{argument}, peer}, nil
-	}
-	return target{}, fmt.Errorf("unknown target %q; use NAME=PATH, zookeeper or etcd", argument)
-}
-
-func runAll(ctx context.Context, options options, arguments []string, report *report) error {
-	var runs []*run
-	for _, argument := range arguments {
-		target, err := parseTarget(argument)
-		if err != nil {
-			return err
-		}
-		for _, workload := range options.Workloads {
-			if !slices.Contains(target.workloads, workload) {
-				continue
-			}
-			for _, followers := range options.Followers {
-				result := result{Target: target.name, Workload: workload, Followers: followers}
-				runs = append(runs, &run{options: options, testbed: &testbed{product: target.product}, result: result})
-			}
-		}
-	}
-	if len(runs) == 0 {
-		return errors.New("nothing to run; name a target that has one of the workloads")
-	}
-	var failures error
-	for _, r := range runs {
-		log.Print(r.result.name())
-		err := r.execute(ctx)
-		if err != nil {
-			r.result.Error = err.Error()
-			failures = errors.Join(failures, fmt.Errorf("%s: %w", r.result.name(), err))
-		}
-		report.Results = append(report.Results, r.result)
-		if err := saveJSON(options.Output, report); err != nil {
-			return errors.Join(failures, err)
-		}
-		if errors.Is(err, errDescriptors) || ctx.Err() != nil {
-			break
-		}
-		// A peer that loses sessions gives no fair comparison. A failing build of Quorate is still a useful baseline.
-		if _, isQuorate := r.product.(quorateProduct); errors.Is(err, errExpired) && !isQuorate {
-			break
-		}
-	}
-	return failures
-}
-
-// around returns a random interval with this mean. A fixed one can lock on to a server's own timer.
-func around(mean time.Duration) time.Duration { return mean/2 + rand.N(mean) }
-
-// sleep waits for the duration, and reports whether ctx has outlasted it.
-func sleep(ctx context.Context, duration time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(duration):
-	}
-	return ctx.Err() == nil
+func (a arguments) milliseconds(index int) time.Duration {
+	return time.Duration(a.number(index)) * time.Millisecond
 }

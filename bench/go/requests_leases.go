@@ -59,7 +59,7 @@ var leaseRequests = []request{
 		holder := u.queue[0]
 		u.queue = append(u.queue[1:], last)
 		holder.stop()
-		u.bed.retry(ctx, func() error { return u.release(ctx, holder.Lease) })
+		retry(ctx, func() error { return u.release(ctx, holder.Lease) })
 		return await(ctx, u.queue[0].granted)
 	}},
 	{"lease/fenced-write", func(ctx context.Context, u *user) error {
@@ -130,7 +130,7 @@ func (u *user) joinQueue(ctx context.Context) (lease *keptLease, err error) {
 		Path: u.queuePath, TtlMs: longTTLMillis, QueueOnly: true, RequestId: newRequestID(time.Now()),
 	}
 	// A lost response would leave a contender that blocks the queue.
-	u.bed.retry(ctx, func() error {
+	retry(ctx, func() error {
 		response, err := u.locks.Acquire(ctx, request)
 		if err == nil {
 			lease = u.keep(response.Lease)
@@ -141,7 +141,7 @@ func (u *user) joinQueue(ctx context.Context) (lease *keptLease, err error) {
 }
 
 func (u *user) keep(lease *pb.Lease) *keptLease {
-	ctx, stop := context.WithCancel(u.lifetime)
+	ctx, stop := context.WithCancel(context.Background())
 	kept := &keptLease{Lease: lease, granted: make(chan struct{}), stop: stop}
 	grant := sync.OnceFunc(func() { close(kept.granted) })
 	request := &pb.RenewRequest{Lease: lease, WaitMs: longTTLMillis / 3}
@@ -157,6 +157,6 @@ func (u *user) keep(lease *pb.Lease) *keptLease {
 			}
 		}
 	}
-	u.tasks.Go(func() { u.bed.retry(ctx, renew) })
+	go retry(ctx, renew)
 	return kept
 }

@@ -41,12 +41,12 @@ var otherRequests = []request{
 	{"consul/kv-list", getConsul("kv/SERVICE/?recurse")},
 	{"consul/sessions", getConsul("session/list")},
 	{"consul/kv-lock", func(ctx context.Context, u *user) error {
-		body, err := callHTTP(ctx, u.http, "PUT", consulURL(u.member)+"session/create", object{"TTL": "10s"})
+		response, err := callHTTP(ctx, u.http, "PUT", consulURL(u.member)+"session/create", object{"TTL": "10s"})
 		if err != nil {
 			return err
 		}
 		var session struct{ ID string }
-		if err := json.Unmarshal(body, &session); err != nil {
+		if err := json.Unmarshal(response.body, &session); err != nil {
 			return err
 		}
 		key := "kv" + u.newPath()
@@ -90,7 +90,7 @@ func getConsul(path string) func(context.Context, *user) error {
 
 func getHTTP(path string) func(context.Context, *user) error {
 	return func(ctx context.Context, u *user) error {
-		return errorOf(callHTTP(ctx, u.http, "GET", "http://"+u.member.extra.address()+u.expand(path), nil))
+		return errorOf(callHTTP(ctx, u.http, "GET", "http://"+u.member.http+u.expand(path), nil))
 	}
 }
 
@@ -126,7 +126,7 @@ func (u *user) resolve(name string, kind dnsmessage.Type) error {
 	if err != nil {
 		return err
 	}
-	conn, err := net.Dial("udp", u.member.dns.address())
+	conn, err := net.Dial("udp", u.member.dns)
 	if err != nil {
 		return err
 	}

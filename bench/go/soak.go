@@ -1,139 +1,113 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"flag"
-	"fmt"
+	"io"
 	"log"
-	"os"
-	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
-	"time"
+	"sync/atomic"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"quorate.invalid/quorate"
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
-const (
-	// Each cycle has a backup and a change of leader, and gives one sample.
-	cycleTime = 30 * time.Second
-	cyclesMin = 8
-)
+// deploySize is the number of instances in each of the soak test's short-lived services.
+const deploySize = 20
 
-// soak runs a compressed life of a cluster.
-type soak struct {
-	*testbed
-	cycles, passes, leakKiB int
-	output                  string
-	samples                 []sample
+// lifeRequests are what a cluster's life has besides the requests that are compared in an aged cluster.
+var lifeRequests = []request{
+	{"life/deploy", deployNewService},
+	{"life/crash", func(ctx context.Context, u *user) error {
+		// The lease expires, and takes its service with it.
+		request := &pb.RegisterRequest{Service: newName(), Instance: newInstance(), TtlMs: 4000}
+		return errorOf(u.registry.Register(ctx, request))
+	}},
+	{"life/many-writes", func(ctx context.Context, u *user) error {
+		// These replace the content of the change log in the first half of a run.
+		return errorOf(u.znodes.Multi(ctx, repeatedSets(u.path+"/child", 1000)))
+	}},
 }
 
-// soakCommand keeps a cluster's data the same size while all its names change, and fails if a member's use of a
-// resource rises in the last half of the run.
-func soakCommand(ctx context.Context) error {
-	s := &soak{}
-	duration := flag.Duration("time", 45*time.Minute, "length of the run")
-	flag.IntVar(&s.passes, "passes", 2, "times that each member gets each kind of request in 30 s")
-	flag.IntVar(&s.leakKiB, "leak", 0, "test the verdict: leave this many `KiB` of nodes behind every 30 s")
-	flag.StringVar(&s.output, "output", resultPath("soak"), "`directory` for soak.json and soak.svg")
-	flag.Parse()
-	s.cycles = int(*duration / cycleTime)
-	if flag.NArg() != 1 {
-		return errors.New("usage: soak [FLAG...] QUORATED")
+// sendPass sends each request as each user, and counts the failures. The users keep their connections, so a leak in
+// one of those shows too.
+func (p *program) sendPass(ctx context.Context, _ arguments) (figures, error) {
+	// Requests with the same prefix share data, so they are sent one by one.
+	groups := map[string][]request{}
+	for _, r := range slices.Concat(allRequests, lifeRequests) {
+		prefix, _, _ := strings.Cut(r.name, "/")
+		groups[prefix] = append(groups[prefix], r)
 	}
-	if s.cycles < cyclesMin || s.passes < 1 || s.leakKiB < 0 {
-		return fmt.Errorf("-time must be at least %v, -passes at least 1, and -leak at least 0", cyclesMin*cycleTime)
+	var sent, failed atomic.Int64
+	var senders sync.WaitGroup
+	for _, u := range p.users {
+		for _, group := range groups {
+			senders.Go(func() {
+				for _, r := range group {
+					sent.Add(1)
+					if err := u.send(ctx, r); err != nil {
+						failed.Add(1)
+						log.Print(err)
+					}
+				}
+			})
+		}
 	}
-	if err := os.MkdirAll(s.output, 0o755); err != nil {
-		return err
-	}
-	flags := []string{longTTLFlag, fmt.Sprint("--checkpoint-seconds=", cycleTime.Seconds())}
-	s.testbed = &testbed{product: quorateProduct{flag.Arg(0), append(flags, stableLeaderFlags...)}}
-	if err := s.use(ctx, s.live); err != nil {
-		return err
-	}
-	trends := findTrends(s.samples)
-	for _, t := range trends {
-		fmt.Println(t)
-	}
-	return errors.Join(s.save(trends), soakVerdict(s.samples, trends))
+	senders.Wait()
+	return figures{"operations": sent.Load(), "failures": failed.Load()}, nil
 }
 
-func (s *soak) live(ctx context.Context) error {
-	// The workload itself brings the request table to its steady size, in five minutes. A burst of ids would expire,
-	// and leave free memory in which a leak could hide.
-	if err := s.age(ctx, history{}); err != nil {
-		return err
-	}
-	load, err := newSoakLoad(ctx, s.testbed)
-	defer load.close()
-	if err != nil {
-		return err
-	}
-	start := time.Now()
-	for cycle := range s.cycles {
-		var taken sample
-		reference := &testbed{product: s.product}
-		err := reference.use(ctx, func(ctx context.Context) (err error) {
-			taken, err = s.measureCycle(ctx, load, reference, start.Add(time.Duration(cycle+1)*cycleTime))
-			return err
-		})
-		if err != nil {
+// deployNewService starts and ends a service with a new name, which all protocols follow or query.
+func deployNewService(ctx context.Context, u *user) error {
+	service := newName()
+	registrations := make([]*quorate.Registration, deploySize)
+	err := concurrently(ctx, deploySize, func(n int) (err error) {
+		if registrations[n], err = u.library.Register(ctx, service, newInstance()); err != nil {
 			return err
 		}
-		taken.Minute = time.Since(start).Minutes()
-		s.samples = append(s.samples, taken)
-		log.Print(taken)
-		next := load.users[cycle%memberCount]
-		if err := errors.Join(s.save(nil), backUp(ctx, next), leak(ctx, next, s.leakKiB)); err != nil {
-			return err
-		}
-		s.moveLeader(ctx, next.member)
+		return registrations[n].ReportLoad(ctx, 500)
+	})
+	for _, protocol := range registryProtocols {
+		err = errors.Join(err, u.follow(ctx, protocol, service).awaitFirst(ctx))
 	}
-	return nil
+	err = errors.Join(err, u.resolve(service+dnsSuffix, dnsmessage.TypeA))
+	return errors.Join(err, concurrently(context.WithoutCancel(ctx), deploySize, func(n int) error {
+		if registrations[n] == nil {
+			return nil
+		}
+		return registrations[n].Close()
+	}))
 }
 
-// measureCycle gives the same work to the cluster and to a new one. On a shared machine, only the ratio of their CPU
-// times is steady enough to show a rise of a few percent.
-func (s *soak) measureCycle(ctx context.Context, load *soakLoad, reference *testbed, end time.Time) (sample, error) {
-	referenceLoad, err := newSoakLoad(ctx, reference)
-	defer referenceLoad.close()
-	if err != nil {
-		return sample{}, err
+// backUp takes a user's INDEX, and makes the calls of a backup: it reads a snapshot, and then the log after it.
+func (p *program) backUp(ctx context.Context, a arguments) (figures, error) {
+	u := p.users[a.number(0)]
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	snapshot, err := u.admin.Snapshot(ctx, &pb.SnapshotRequest{})
+	var index uint64
+	for err == nil {
+		var chunk *pb.SnapshotChunk
+		chunk, err = snapshot.Recv()
+		index = max(index, chunk.GetAppliedIndex())
 	}
-	var before []time.Duration
-	for _, pid := range s.cluster.pids {
-		before = append(before, s.cpuTime(pid))
+	if err != io.EOF {
+		return nil, err
 	}
-	referenceBefore := reference.membersCPU()
-	memory := make([][]float64, memberCount)
-	for left := s.passes; left > 0; left-- {
-		due := time.Now().Add(time.Until(end) / time.Duration(left))
-		var both sync.WaitGroup
-		both.Go(func() { load.pass(ctx) })
-		both.Go(func() { referenceLoad.pass(ctx) })
-		both.Wait()
-		sleep(ctx, time.Until(due))
-		for i, pid := range s.cluster.pids {
-			memory[i] = append(memory[i], s.memoryMiB("RssAnon:", pid))
-		}
+	if _, err := u.znodes.Set(ctx, &pb.SetRequest{Path: u.path}); err != nil {
+		return nil, err
 	}
-
-	taken := sample{Operations: load.sent.Swap(0), Failures: load.failed.Swap(0)}
-	each := func(cpu time.Duration) float64 { return 1e6 * cpu.Seconds() / float64(taken.Operations) }
-	taken.ReferenceCPU = each(reference.membersCPU() - referenceBefore)
-	for i, pid := range s.cluster.pids {
-		taken.Members[i].CPU = each(s.cpuTime(pid) - before[i])
-		taken.Members[i].MemoryMiB = median(memory[i])
-		if err := taken.Members[i].inspect(ctx, s.cluster.members[i], pid); err != nil {
-			return taken, err
-		}
-	}
-	taken.Counts = s.status(ctx, s.cluster.members[0]).GetCounts()
-	return taken, nil
+	return nil, firstResponse(u.admin.Log(ctx, &pb.LogRequest{FromIndex: index + 1}))
 }
 
-func (s *soak) save(trends []trend) error {
-	return errors.Join(
-		saveJSON(filepath.Join(s.output, "soak.json"), object{"samples": s.samples, "trends": trends}),
-		os.WriteFile(filepath.Join(s.output, "soak.svg"), plot(s.samples), 0o644),
-	)
+// leak takes KIB, and creates nodes that are never deleted. From outside, the members look as if they leaked memory.
+func (p *program) leak(ctx context.Context, a arguments) (figures, error) {
+	return nil, concurrently(ctx, a.number(0), func(int) error {
+		return errorOf(p.users[0].library.Create(ctx, agedPath+"/"+newName(), bytes.Repeat([]byte("x"), 1024)))
+	})
 }

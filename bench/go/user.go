@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,15 +23,15 @@ const (
 	// longTTL lets leases wait without renewals, which would hide the cost of a request.
 	longTTL        = time.Hour
 	longTTLMillis  = uint32(longTTL / time.Millisecond)
+	sessionTTL     = 10 * time.Second
 	requestTimeout = time.Minute
 	// steadyInstances is the size of a user's service.
 	steadyInstances = 5
 )
 
 var (
-	longTTLFlag = fmt.Sprint("--session-timeout-max-ms=", longTTLMillis)
-	smallValue  = []byte("12345678")
-	lastNumber  atomic.Int64
+	smallValue = []byte("12345678")
+	lastNumber atomic.Int64
 )
 
 // request is a kind of request, or a few that together leave the cluster's data as it was.
@@ -42,21 +41,19 @@ type request struct {
 	send func(context.Context, *user) error
 }
 
-var allRequests = slices.Concat(nodeRequests, leaseRequests, registryRequests, followerRequests(), otherRequests)
+var allRequests = slices.Concat(nodeRequests, leaseRequests, registryRequests, subscriberRequests(), otherRequests)
+
+// member holds the addresses of a member's frontends.
+type member struct{ grpc, zookeeper, consul, dns, http string }
 
 // user is an application that uses all frontends of one member.
 type user struct {
 	stubs
 	dialer
-	bed       *testbed
 	member    member
 	library   *quorate.Client
 	zookeeper *zk.Conn
 	http      *http.Client
-	// lifetime ends the tasks, which follow services and renew leases.
-	lifetime context.Context
-	stop     context.CancelFunc
-	tasks    sync.WaitGroup
 
 	// path and service exist throughout.
 	path, service string
@@ -65,31 +62,30 @@ type user struct {
 	queuePath string
 	// registered is the lease of an instance, which has as many siblings as the queue has contenders.
 	registered *keptLease
-	// followed has a service with one follower for each protocol.
+	// followed has a service with one subscriber for each protocol.
 	followed map[string]*followedService
 	// loaded is the service whose instances report their load, in turn.
 	loaded      *followedService
 	loadReports int
 }
 
-// newUser connects to a member, and creates what the requests need. The user must be closed, even after an error.
-func newUser(ctx context.Context, bed *testbed, m member, queueLength int) (*user, error) {
+// addUser takes QUEUE_LENGTH and the addresses GRPC ZOOKEEPER CONSUL DNS HTTP. It connects to that member, and creates
+// what the requests need.
+func (p *program) addUser(ctx context.Context, a arguments) (figures, error) {
 	name := newName()
 	u := &user{
-		dialer: dialer{received: new(atomic.Int64)}, bed: bed, member: m,
+		dialer: dialer{new(atomic.Int64)}, member: member{grpc: a[1], zookeeper: a[2], consul: a[3], dns: a[4], http: a[5]},
 		path: "/" + name, service: name, queuePath: "/" + name + "-queue",
 	}
-	u.lifetime, u.stop = context.WithCancel(ctx)
-	ctx, cancel := context.WithTimeout(ctx, 5*requestTimeout)
-	defer cancel()
+	p.users = append(p.users, u)
 	if err := u.connect(ctx); err != nil {
-		return u, err
+		return nil, err
 	}
-	return u, errors.Join(u.createData(ctx), u.createLeases(ctx, queueLength), u.createFollowers(ctx))
+	return nil, errors.Join(u.createData(ctx), u.createLeases(ctx, a.number(0)), u.createSubscribers(ctx))
 }
 
 func (u *user) connect(ctx context.Context) error {
-	conn, err := dialGRPC(u.lifetime, u.member, grpc.WithContextDialer(u.dial))
+	conn, err := dialGRPC(ctx, u.member.grpc, grpc.WithContextDialer(u.dial))
 	if err != nil {
 		return err
 	}
@@ -99,26 +95,23 @@ func (u *user) connect(ctx context.Context) error {
 		// Compression would hide by how much a response is larger.
 		DisableCompression: true,
 	}}
-	u.closeLater(u.http.CloseIdleConnections)
 	if u.library, err = u.openLibrary(ctx); err != nil {
 		return err
 	}
-	u.closeLater(u.library.Close)
-	if u.zookeeper, err = u.openZooKeeper(); err != nil {
-		return err
-	}
-	u.closeLater(u.zookeeper.Close)
-	return nil
+	u.zookeeper, err = u.openZooKeeper()
+	return err
 }
 
 func (u *user) openLibrary(ctx context.Context) (*quorate.Client, error) {
-	return quorate.New(ctx, libraryConfig([]member{u.member}, grpc.WithContextDialer(u.dial)))
+	return quorate.New(ctx, libraryConfig(u.member.grpc, grpc.WithContextDialer(u.dial)))
 }
 
 func (u *user) openZooKeeper() (*zk.Conn, error) {
-	dial := func(_, address string, _ time.Duration) (net.Conn, error) { return u.dial(u.lifetime, address) }
+	dial := func(_, address string, _ time.Duration) (net.Conn, error) {
+		return u.dial(context.Background(), address)
+	}
 	quiet := zk.WithLogger(log.New(io.Discard, "", 0))
-	conn, _, err := zk.Connect([]string{u.member.zookeeper.address()}, sessionTTL, zk.WithDialer(dial), quiet)
+	conn, _, err := zk.Connect([]string{u.member.zookeeper}, sessionTTL, zk.WithDialer(dial), quiet)
 	return conn, err
 }
 
@@ -141,18 +134,6 @@ func (u *user) send(ctx context.Context, r request) error {
 		return fmt.Errorf("%s: %w", r.name, err)
 	}
 	return nil
-}
-
-func (u *user) closeLater(close func()) {
-	u.tasks.Go(func() {
-		<-u.lifetime.Done()
-		close()
-	})
-}
-
-func (u *user) close() {
-	u.stop()
-	u.tasks.Wait()
 }
 
 func (u *user) newPath() string { return u.path + "/" + newName() }

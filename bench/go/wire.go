@@ -11,16 +11,12 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// message is an encoded protobuf message. Working on the encoding spares followers the decoding of large responses,
-// and this module the stubs of Envoy and etcd.
+// message is an encoded protobuf message. Working on the encoding spares subscribers the decoding of large responses,
+// and this module the stubs of Envoy.
 type message []byte
 
 func (m message) withString(number protowire.Number, value string) message {
 	return protowire.AppendString(protowire.AppendTag(m, number, protowire.BytesType), value)
-}
-
-func (m message) withUint(number protowire.Number, value uint64) message {
-	return protowire.AppendVarint(protowire.AppendTag(m, number, protowire.VarintType), value)
 }
 
 // bytes returns a string or message field, or nil.
@@ -66,24 +62,14 @@ func (rawCodec) Unmarshal(data mem.BufferSlice, value any) error {
 }
 
 // dialGRPC returns a connection that lasts until ctx ends.
-func dialGRPC(ctx context.Context, m member, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	conn, err := newGRPC(m.grpc.address(), options...)
+func dialGRPC(ctx context.Context, address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	conn, err := grpc.NewClient("passthrough:///"+address, options...)
 	if err == nil {
 		context.AfterFunc(ctx, func() { conn.Close() })
 	}
 	return conn, err
-}
-
-func newGRPC(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
-	return grpc.NewClient("passthrough:///"+address, options...)
-}
-
-func invoke(ctx context.Context, conn *grpc.ClientConn, method string, request message) (message, error) {
-	var response message
-	err := conn.Invoke(ctx, method, request, &response, grpc.ForceCodecV2(rawCodec{}))
-	return response, err
 }
 
 // openStream opens a stream, and sends its first request.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"google.golang.org/grpc"
 )
@@ -13,15 +12,15 @@ const (
 )
 
 // followXDS subscribes to the service's endpoints on a state-of-the-world stream, and ACKs each response.
-func followXDS(ctx context.Context, f *follower) error {
-	conn, err := dialGRPC(ctx, f.member, grpc.WithContextDialer(f.dial))
+func followXDS(ctx context.Context, s *subscriber) error {
+	conn, err := dialGRPC(ctx, s.member.grpc, grpc.WithContextDialer(s.dial))
 	if err != nil {
 		return err
 	}
 	node := message{}.
-		withString(1, fmt.Sprint("follower-", f.id)). // id
-		withString(6, "envoy")                        // user_agent_name
-	stream, err := openStream(ctx, conn, adsMethod, discoveryRequest(f, "").withString(2, string(node)))
+		withString(1, newName()). // id
+		withString(6, "envoy")    // user_agent_name
+	stream, err := openStream(ctx, conn, adsMethod, discoveryRequest(s, "").withString(2, string(node)))
 	if err != nil {
 		return err
 	}
@@ -30,16 +29,16 @@ func followXDS(ctx context.Context, f *follower) error {
 		if err := stream.RecvMsg(&response); err != nil {
 			return err
 		}
-		f.record(response)
-		f.xdsVersion = string(response.bytes(1))
+		s.record(response)
+		s.xdsVersion = string(response.bytes(1))
 		nonce := string(response.bytes(5))
-		if err := stream.SendMsg(discoveryRequest(f, nonce)); err != nil {
+		if err := stream.SendMsg(discoveryRequest(s, nonce)); err != nil {
 			return err
 		}
 	}
 }
 
-func discoveryRequest(f *follower, nonce string) message {
-	resource := "default/" + f.service
-	return message{}.withString(1, f.xdsVersion).withString(3, resource).withString(4, edsType).withString(5, nonce)
+func discoveryRequest(s *subscriber, nonce string) message {
+	resource := "default/" + s.service
+	return message{}.withString(1, s.xdsVersion).withString(3, resource).withString(4, edsType).withString(5, nonce)
 }

@@ -10,17 +10,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::generated::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::generated::etcdserverpb::kv_client::KvClient;
 use crate::generated::etcdserverpb::lease_client::LeaseClient;
-use crate::generated::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::generated::etcdserverpb::request_op::Request;
 use crate::generated::etcdserverpb::watch_client::WatchClient;
 use crate::generated::etcdserverpb::watch_request::RequestUnion;
 use crate::generated::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest,
-    StatusResponse, TxnRequest, WatchCreateRequest, WatchRequest,
+    Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use crate::generated::v3lockpb::lock_client::LockClient;
 use crate::generated::v3lockpb::{LockRequest, UnlockRequest};
@@ -34,28 +33,10 @@ struct Session {
     lease: std::sync::Arc<OnceCell<i64>>,
 }
 
-pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-    let mut failure = Failure::from("no etcd endpoint was given");
-    for endpoint in endpoints {
-        match channel(endpoint).await {
-            Ok(channel) => {
-                let kv = KvClient::new(channel.clone());
-                return Ok(Box::new(Session { channel, kv, lease: Default::default() }));
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
-
-async fn channel(endpoint: &str) -> Outcome<Channel> {
-    Ok(Endpoint::from_shared(format!("http://{endpoint}"))?.tcp_nodelay(true).connect().await?)
-}
-
-/// Returns an etcd member's status, which includes its own id and the leader's.
-pub async fn status(endpoint: &str) -> Outcome<StatusResponse> {
-    let mut client = MaintenanceClient::new(channel(endpoint).await?);
-    Ok(client.status(StatusRequest {}).await?.into_inner())
+pub(super) async fn connect(endpoint: &str) -> Outcome<Box<dyn Connection>> {
+    let channel = Endpoint::from_shared(format!("http://{endpoint}"))?.tcp_nodelay(true).connect().await?;
+    let kv = KvClient::new(channel.clone());
+    Ok(Box::new(Session { channel, kv, lease: Default::default() }))
 }
 
 async fn grant(channel: Channel) -> Outcome<i64> {

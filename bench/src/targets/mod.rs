@@ -1,25 +1,25 @@
 //! Clients for Quorate, ZooKeeper and etcd behind one trait, so that each workload is written once.
 //!
 //! - [`Connection`] is a client session with the operations that workloads need.
-//! - [`Protocol`] selects the client implementation.
+//! - [`Target`] is the cluster, and opens such sessions.
 //!
 //! The ZooKeeper client also works with any other server that implements its protocol.
 
 mod etcd;
 mod quorate;
-mod unary;
 mod zookeeper;
 
-use std::time::Duration;
+use std::path::PathBuf;
 
+use ::quorate::ClientBuilder;
+use ::quorate::tls::TlsFiles;
 use bytes::Bytes;
-use clap::ValueEnum;
+use clap::{Parser, ValueEnum};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tonic::transport::Channel;
 
-use crate::failure::{Failure, Outcome};
-
-pub use etcd::status as etcd_status;
+use crate::failure::Outcome;
 
 /// A future that resolves to the response to a request. The request is sent, at the latest, when the future
 /// is first polled.
@@ -27,9 +27,6 @@ pub type ResponseFuture<T> = BoxFuture<'static, Outcome<T>>;
 
 /// A stream that yields one item for each change of a watched node.
 pub type Changes = BoxStream<'static, Outcome<()>>;
-
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,85 +78,66 @@ pub trait HeldLock: Send {
     fn release(self: Box<Self>) -> ResponseFuture<()>;
 }
 
-/// The server and client protocol to benchmark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
+/// The protocol that a cluster serves.
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Protocol {
     /// Quorate's session stream, through its SDK.
     Quorate,
-    /// Quorate's session stream, with mutual TLS on all ports.
-    QuorateTls,
-    /// Quorate's ZooKeeper frontend, with the same client as for ZooKeeper.
-    QuorateZookeeper,
-    /// ZooKeeper's wire protocol.
+    /// ZooKeeper's wire protocol, which Quorate can serve too.
     Zookeeper,
     /// etcd's v3 gRPC API.
     Etcd,
 }
 
-impl Protocol {
-    /// Returns the name used in tables and JSON reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Protocol::Quorate => "quorate",
-            Protocol::QuorateTls => "quorate-tls",
-            Protocol::QuorateZookeeper => "quorate-zookeeper",
-            Protocol::Zookeeper => "zookeeper",
-            Protocol::Etcd => "etcd",
-        }
-    }
-
-    /// Opens a session on one of `endpoints`. The remaining endpoints serve as fallbacks.
-    pub async fn connect(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-        self.connect_with(endpoints, None).await
-    }
-
-    /// Like [`Protocol::connect`], with a session timeout instead of the client's default. etcd ignores it.
-    pub async fn connect_with(
-        self,
-        endpoints: &[String],
-        session_timeout: Option<Duration>,
-    ) -> Outcome<Box<dyn Connection>> {
-        let connect = async {
-            match self {
-                Protocol::Quorate | Protocol::QuorateTls => {
-                    quorate::connect(endpoints, session_timeout).await
-                }
-                Protocol::QuorateZookeeper | Protocol::Zookeeper => {
-                    zookeeper::connect(endpoints, session_timeout).await
-                }
-                Protocol::Etcd => etcd::connect(endpoints).await,
-            }
-        };
-        within(CONNECT_TIMEOUT, "a connection", connect).await
-    }
-
-    /// Returns whether the protocol supports unary calls without a session.
-    pub fn has_unary_calls(self) -> bool {
-        matches!(self, Protocol::Quorate | Protocol::Etcd)
-    }
-
-    /// Opens a connection for unary calls without a session. For Quorate, the calls go to the `Znodes`
-    /// service. For etcd, this is an ordinary connection. Fails for other protocols.
-    pub async fn connect_unary(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-        match self {
-            Protocol::Quorate => within(CONNECT_TIMEOUT, "a connection", unary::connect(endpoints)).await,
-            Protocol::Etcd => self.connect(endpoints).await,
-            Protocol::QuorateTls | Protocol::QuorateZookeeper | Protocol::Zookeeper => {
-                Err("this target does not support unary calls".into())
-            }
-        }
-    }
+/// Put load on a cluster, as the lines of standard input say. bench/run.py starts this program.
+#[derive(Clone, Parser)]
+#[command(version)]
+pub struct Target {
+    /// The protocol to use.
+    pub protocol: Protocol,
+    /// The members' addresses.
+    #[arg(required = true, num_args = 1, value_delimiter = ',', action = clap::ArgAction::Set)]
+    pub endpoints: Vec<String>,
+    /// Connect to Quorate with mutual TLS, using the certificates in this directory.
+    #[arg(long)]
+    certificates: Option<PathBuf>,
 }
 
-/// Awaits `wait`, and fails with an error that names `awaited` if it takes longer than `limit`.
-pub async fn within<T>(limit: Duration, awaited: &str, wait: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    match tokio::time::timeout(limit, wait).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(format!("timed out after {limit:?} waiting for {awaited}").into()),
+impl Target {
+    /// Opens a session at member `index`, modulo the number of members.
+    pub async fn connect(&self, index: usize) -> Outcome<Box<dyn Connection>> {
+        self.connect_to(self.endpoint(index)).await
     }
-}
 
-/// Returns a future that fails because the target does not support the operation.
-fn unsupported<T>(operation: &'static str) -> ResponseFuture<T> {
-    Box::pin(async move { Err(Failure::from(format!("this target does not support {operation}"))) })
+    /// Opens a session that can move to any member. A client that tries them in order starts at `index`.
+    pub async fn connect_to_any(&self, index: usize) -> Outcome<Box<dyn Connection>> {
+        let mut endpoints = self.endpoints.clone();
+        endpoints.rotate_left(index % self.endpoints.len());
+        self.connect_to(&endpoints).await
+    }
+
+    /// Opens a connection for gRPC calls to Quorate's member `index`, modulo the number of members.
+    pub async fn channel(&self, index: usize) -> Outcome<Channel> {
+        Ok(self.sdk(self.endpoint(index)).channel().await?)
+    }
+
+    /// Returns the settings of Quorate's SDK for these members.
+    pub fn sdk(&self, endpoints: &[String]) -> ClientBuilder {
+        let builder = ClientBuilder::default().endpoints(endpoints.to_vec());
+        let Some(directory) = &self.certificates else { return builder };
+        let files = TlsFiles::new().ca_certificate(directory.join("ca.pem"));
+        builder.tls_files(files.certificate(directory.join("client.pem"), directory.join("client-key.pem")))
+    }
+
+    fn endpoint(&self, index: usize) -> &[String] {
+        std::slice::from_ref(&self.endpoints[index % self.endpoints.len()])
+    }
+
+    async fn connect_to(&self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
+        match self.protocol {
+            Protocol::Quorate => quorate::connect(self.sdk(endpoints)).await,
+            Protocol::Zookeeper => zookeeper::connect(endpoints).await,
+            Protocol::Etcd => etcd::connect(&endpoints[0]).await,
+        }
+    }
 }

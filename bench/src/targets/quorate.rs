@@ -1,30 +1,18 @@
 //! Drives Quorate's session stream with its SDK, as an application would.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::StreamExt;
 use quorate::recipes::{Lock, LockGuard};
-use quorate::{Client, Consistency, CreateMode};
+use quorate::{Client, ClientBuilder, Consistency, CreateMode};
 
 use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
-use crate::cluster::tls::client;
 use crate::failure::{Failure, Outcome};
 
 struct Session {
     client: Client,
 }
 
-pub(super) async fn connect(
-    endpoints: &[String],
-    session_timeout: Option<Duration>,
-) -> Outcome<Box<dyn Connection>> {
-    // The SDK tries the endpoints in random order. A caller that needs a specific member must pass only that
-    // member's endpoint.
-    let mut builder = client(endpoints);
-    if let Some(timeout) = session_timeout {
-        builder = builder.session_timeout(timeout);
-    }
+pub(super) async fn connect(builder: ClientBuilder) -> Outcome<Box<dyn Connection>> {
     Ok(Box::new(Session { client: builder.connect().await? }))
 }
 

@@ -7,7 +7,6 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -23,15 +22,8 @@ struct Session {
     client: Arc<Client>,
 }
 
-pub(super) async fn connect(
-    endpoints: &[String],
-    session_timeout: Option<Duration>,
-) -> Outcome<Box<dyn Connection>> {
-    // A timeout of zero selects the client's default.
-    let client = Client::connector()
-        .with_session_timeout(session_timeout.unwrap_or_default())
-        .connect(&endpoints.join(","))
-        .await?;
+pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
+    let client = Client::connect(&endpoints.join(",")).await?;
     Ok(Box::new(Session { client: Arc::new(client) }))
 }
 

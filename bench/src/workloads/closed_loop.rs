@@ -1,124 +1,96 @@
-//! Closed-loop load driver: each session keeps a fixed number of requests in flight, and sends a new request
-//! whenever one completes.
+//! Keeps a fixed number of operations in flight on each session, and starts a new one whenever one completes.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
 use hdrhistogram::Histogram;
-use tokio::task::JoinSet;
+use serde_json::{Value, json};
 
-use super::{Params, Recorder, Stats, histogram, micros};
+use super::Load;
+use super::operation::{Operation, Start};
 use crate::failure::Outcome;
-use crate::targets::{Connection, ResponseFuture};
+use crate::targets::Connection;
 
-/// Sends a session's next request. The arguments are the connection, the session's index, and the number of
-/// requests sent so far.
-pub(super) type Send = dyn Fn(&dyn Connection, usize, u64) -> ResponseFuture<()> + std::marker::Send + Sync;
+/// The precision of latencies.
+const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// The latencies and operation count of one session.
-struct Tally {
-    times: Histogram<u64>,
-    operations: u64,
+/// The callers that share one session.
+struct Callers {
+    session: Box<dyn Connection>,
+    index: usize,
+    in_flight: usize,
+    until: Instant,
+    start: Start,
+    /// The latency of each completed operation, in µs.
+    latencies: Histogram<u64>,
 }
 
-/// Runs `send` in a closed loop on every connection for the configured duration.
-pub(super) async fn run(
-    label: &str,
-    connections: Vec<Box<dyn Connection>>,
-    pids: &[u32],
-    params: &Params,
-    send: Arc<Send>,
-) -> Outcome<Stats> {
-    let recorder = Recorder::start(pids);
-    let until = recorder.started() + params.duration;
-    let warm_until = recorder.started() + params.duration / 10;
-    let mut sessions = JoinSet::new();
-    for (index, connection) in connections.into_iter().enumerate() {
-        let (send, in_flight) = (send.clone(), params.in_flight);
-        sessions.spawn(async move {
-            let tally = if connection.responds_in_order() {
-                in_order(&*connection, index, in_flight, warm_until, until, &*send).await
-            } else {
-                in_any_order(&*connection, index, in_flight, warm_until, until, &*send).await
-            };
-            tally.map(|tally| (tally, connection))
+/// Repeats an operation, and returns the number of operations and their latency.
+pub async fn run(
+    load: &mut Load,
+    operation: Operation,
+    callers: usize,
+    duration: Duration,
+) -> Outcome<Value> {
+    let start = operation.prepare(load).await?;
+    let in_flight = callers.div_ceil(load.sessions.len());
+    let until = Instant::now() + duration;
+    let mut all = Histogram::<u64>::new(SIGNIFICANT_DIGITS)?;
+    let mut tasks = Vec::new();
+    for (index, session) in load.sessions.drain(..).enumerate() {
+        let is_ordered = operation.is_one_request() && session.responds_in_order();
+        let callers =
+            Callers { session, index, in_flight, until, start: start.clone(), latencies: all.clone() };
+        tasks.push(if is_ordered {
+            tokio::spawn(callers.in_order())
+        } else {
+            tokio::spawn(callers.in_any_order())
         });
     }
-    let (mut times, mut operations) = (histogram(), 0);
-    let mut connections = Vec::new();
-    while let Some(session) = sessions.join_next().await {
-        let (tally, connection) = session??;
-        times.add(&tally.times)?;
-        operations += tally.operations;
-        connections.push(connection);
+    for task in tasks {
+        let callers = task.await??;
+        all.add(&callers.latencies)?;
+        load.sessions.push(callers.session);
     }
-    let warm = warm_until.elapsed().as_secs_f64();
-    let mut stats = recorder.finish(label, operations).with_times(&times);
-    stats.throughput = Some(times.len() as f64 / warm);
-    for connection in connections {
-        connection.close().await?;
-    }
-    Ok(stats)
+    let percentile_ms = |percentile| all.value_at_percentile(percentile) as f64 / 1000.0;
+    Ok(json!({ "operations": all.len(), "p50_ms": percentile_ms(50.0), "p99_ms": percentile_ms(99.0) }))
 }
 
-/// Drives a session whose responses arrive in order. Awaiting only the oldest request lets one wakeup handle
-/// many responses.
-async fn in_order(
-    connection: &dyn Connection,
-    session: usize,
-    in_flight: usize,
-    warm_until: Instant,
-    until: Instant,
-    send: &Send,
-) -> Outcome<Tally> {
-    let mut tally = Tally { times: histogram(), operations: 0 };
-    let mut pending = VecDeque::with_capacity(in_flight);
-    let mut count = 0;
-    loop {
-        let mut now = Instant::now();
-        while now < until && pending.len() < in_flight {
-            pending.push_back((now, send(connection, session, count)));
-            count += 1;
-            now = Instant::now();
+impl Callers {
+    /// Drives a session whose responses arrive in order. Awaiting only the oldest request lets one wakeup handle
+    /// many responses.
+    async fn in_order(mut self) -> Outcome<Callers> {
+        let mut pending = VecDeque::with_capacity(self.in_flight);
+        let mut count = 0;
+        loop {
+            while pending.len() < self.in_flight && Instant::now() < self.until {
+                pending.push_back((Instant::now(), (self.start)(&*self.session, self.index, count)));
+                count += 1;
+            }
+            let Some((started, response)) = pending.pop_front() else { return Ok(self) };
+            response.await?;
+            self.record(started)?;
         }
-        let Some((sent, response)) = pending.pop_front() else { return Ok(tally) };
-        response.await?;
-        tally.record(sent, warm_until)?;
     }
-}
 
-/// Drives a session whose responses may arrive in any order.
-async fn in_any_order(
-    connection: &dyn Connection,
-    session: usize,
-    in_flight: usize,
-    warm_until: Instant,
-    until: Instant,
-    send: &Send,
-) -> Outcome<Tally> {
-    let mut tally = Tally { times: histogram(), operations: 0 };
-    let mut pending = FuturesUnordered::new();
-    let mut count = 0;
-    loop {
-        while Instant::now() < until && pending.len() < in_flight {
-            let (sent, response) = (Instant::now(), send(connection, session, count));
-            pending.push(async move { response.await.map(|()| sent) });
-            count += 1;
+    /// Drives a session whose operations may complete in any order.
+    async fn in_any_order(mut self) -> Outcome<Callers> {
+        let mut pending = FuturesUnordered::new();
+        let mut count = 0;
+        loop {
+            while pending.len() < self.in_flight && Instant::now() < self.until {
+                let started = Instant::now();
+                pending.push((self.start)(&*self.session, self.index, count).map_ok(move |()| started));
+                count += 1;
+            }
+            let Some(completed) = pending.next().await else { return Ok(self) };
+            self.record(completed?)?;
         }
-        let Some(completed) = pending.next().await else { return Ok(tally) };
-        tally.record(completed?, warm_until)?;
     }
-}
 
-impl Tally {
-    fn record(&mut self, sent: Instant, warm_until: Instant) -> Outcome<()> {
-        self.operations += 1;
-        if sent >= warm_until {
-            self.times.record(micros(sent.elapsed()))?;
-        }
-        Ok(())
+    fn record(&mut self, started: Instant) -> Outcome<()> {
+        Ok(self.latencies.record(started.elapsed().as_micros().try_into()?)?)
     }
 }

@@ -1,0 +1,1 @@
+"""The release checks. Each raises `BenchmarkError` if it fails."""

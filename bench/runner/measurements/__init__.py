@@ -1,0 +1,1 @@
+"""The published measurements. Each module has its tables, and the function that measures their steps."""
