@@ -14,9 +14,10 @@ use quorate_core::id::Zxid;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::reply::{ReadReply, ReadResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
-use quorate_runtime::threads::long_work;
+use quorate_runtime::threads::{long_work, offload};
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::path_of;
+use quorate_state::local_state::LocalState;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
@@ -43,7 +44,12 @@ impl Reads {
         let began = Instant::now();
         self.wait_fresh(required_consistency(request, consistency)).await?;
         self.slow.read(&self.replica, identities, path_of(request), began.elapsed());
-        Ok(self.run_read(request, || self.local.read(identities, request)).await)
+        if !self.local.is_expensive(request) {
+            return Ok(self.local.read(identities, request));
+        }
+        let identities = identities.to_vec();
+        Ok(Box::pin(self.run_expensive(request, move |local, request| local.read(&identities, request)))
+            .await)
     }
 
     /// Reads this member's local state, which may be stale. Works without a quorum.
@@ -59,26 +65,43 @@ impl Reads {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Calls `read`, the closure that executes `request`. If the request is expensive, the call is treated as
-    /// blocking work, so that it does not stall other async tasks. A request that scans a whole subtree is
-    /// also [throttled](Self::run_long_read).
-    pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
+    /// Calls `read`, which executes a connection's `request`, so that it does not stall other tasks.
+    pub(super) async fn run_read<T: Send + 'static>(
+        &self,
+        request: &ReadRequest,
+        read: impl FnOnce(&LocalState, &ReadRequest) -> T + Send + 'static,
+    ) -> T {
+        // After a watch has fired, thousands of connections request the same list. They share one result.
+        if !self.local.is_expensive(request) || self.local.is_cached(request) {
+            return read(&self.local, request);
+        }
+        Box::pin(self.run_expensive(request, read)).await
+    }
+
+    /// Calls `read` on another thread. A request that scans a whole subtree is also [throttled](Self::run_long_read).
+    async fn run_expensive<T: Send + 'static>(
+        &self,
+        request: &ReadRequest,
+        read: impl FnOnce(&LocalState, &ReadRequest) -> T + Send + 'static,
+    ) -> T {
+        let local = self.local.clone();
+        let owned = request.clone();
+        let read = move || read(&local, &owned);
         match request {
-            ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,
-            _ if self.local.is_expensive(request) => long_work(read).await,
-            _ => read(),
+            ReadRequest::CountDescendants { .. } => self.throttle(offload(|| timed(read))).await,
+            _ => offload(read).await,
         }
     }
 
     /// Runs long reads one at a time. Each is followed by a pause as long as the read itself, so that writes
     /// and other reads get the state lock at least half of the time.
     pub async fn run_long_read<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.throttle(long_work(|| timed(read))).await
+    }
+
+    async fn throttle<T>(&self, timed_read: impl Future<Output = (T, Duration)>) -> T {
         let _permit = self.long_read.acquire().await;
-        let (found, took) = long_work(|| {
-            let began = Instant::now();
-            (read(), began.elapsed())
-        })
-        .await;
+        let (found, took) = timed_read.await;
         match took {
             took if took < TIMER_RESOLUTION => tokio::task::yield_now().await,
             took => sleep(took).await,
@@ -149,6 +172,12 @@ impl Reads {
             )),
         }
     }
+}
+
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let began = Instant::now();
+    let result = work();
+    (result, began.elapsed())
 }
 
 /// Returns the consistency that a request needs, given the requested one. A sync is always linearizable.

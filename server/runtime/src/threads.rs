@@ -37,6 +37,9 @@ const RENDEZVOUS_TIMEOUT: Duration = Duration::from_millis(2);
 /// The number of calls of [`Threads::on_each`] so far, and the latest one's action.
 static LATEST_ACTION: Mutex<(u64, fn())> = Mutex::new((0, || {}));
 
+/// Limits the computations of [`long_work`]. There are at least two, so that a very long one does not hold up all others.
+static LONG_WORK_TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));
+
 thread_local! {
     /// The number in [`LATEST_ACTION`] when this thread last ran blocking I/O.
     static SEEN_ACTION: Cell<Option<u64>> = const { Cell::new(None) };
@@ -232,13 +235,33 @@ fn cores() -> usize {
 /// At most one computation per core runs at a time, or two on a single-core machine. Further callers wait in
 /// arrival order. On a single-threaded runtime, this function simply calls `work`.
 pub async fn long_work<T>(work: impl FnOnce() -> T) -> T {
-    // At least two, so that one very long computation does not hold up all others.
-    static RUNNING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));
     if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
         return work();
     }
-    let _turn = RUNNING.acquire().await;
-    tokio::task::block_in_place(work)
+    let turn = LONG_WORK_TURNS.acquire().await;
+    let result = tokio::task::block_in_place(work);
+    // `block_in_place` has queued a job for tokio's blocking threads, and tokio starts a thread for each job that finds
+    // none idle. Work that turns out to be short would queue hundreds before the first has run, and each thread keeps
+    // a heap. So the turn lasts until that queue has advanced.
+    tokio::task::spawn_blocking(move || drop(turn));
+    result
+}
+
+/// Like [`long_work`], but moves `work` to another thread instead of the worker's other tasks. It runs to its end even if
+/// the future is dropped.
+///
+/// Use this for work that a client can request at a high rate. A worker that keeps moving leaves its buffers in the heap
+/// of each thread that it has visited.
+pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+        return work();
+    }
+    let turn = LONG_WORK_TURNS.acquire().await;
+    blocking_io(move || {
+        let _turn = turn;
+        work()
+    })
+    .await
 }
 
 /// Runs blocking file I/O on a background thread. In the simulator, whose files are in memory, this simply
@@ -266,6 +289,8 @@ pub async fn blocking_io<T: Send + 'static>(io: impl FnOnce() -> T + Send + 'sta
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
 
     #[test]
@@ -283,6 +308,28 @@ mod tests {
                 assert_eq!(blocking_io(|| CALLS.get()).await, expected);
             }
         });
+    }
+
+    #[test]
+    fn a_flood_of_short_computations_starts_few_threads() {
+        let started = Arc::new(AtomicUsize::new(0));
+        let counter = started.clone();
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).on_thread_start(move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+            // As on a busy host, a new thread does not run at once.
+            std::thread::sleep(Duration::from_millis(20));
+        });
+        let runtime = builder.build().expect("a runtime");
+        let flood = runtime.spawn(async {
+            for _ in 0..1000 {
+                long_work(|| ()).await;
+                tokio::task::yield_now().await;
+            }
+        });
+        runtime.block_on(flood).expect("the flood ends");
+        let started = started.load(Ordering::Relaxed);
+        assert!(started <= 50 + 4 * cores(), "{started} threads have started");
     }
 
     #[tokio::test]

@@ -117,7 +117,12 @@ impl ReadOnlyLoop {
         match incoming {
             Incoming::Read { xid, request, .. } => match check_paths(limits, &request) {
                 Ok(()) => {
-                    reads.run_read(&request, || local.read_for_watcher(self.watcher, xid, &request)).await
+                    let watcher = self.watcher;
+                    reads
+                        .run_read(&request, move |local, request| {
+                            local.read_for_watcher(watcher, xid, request)
+                        })
+                        .await
                 }
                 Err(error) => self.reject(xid, error),
             },

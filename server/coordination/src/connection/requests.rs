@@ -24,6 +24,7 @@ use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::{Caller, SKIPPED_REPLIES_MAX};
 use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES};
 use quorate_state::load::path_of;
+use quorate_state::local_state::LocalState;
 use quorate_state::sessions::inbox::{InboxReceiver, Incoming, QueuedRequest, RequestPermit};
 use quorate_state::sessions::outbox::{Outbox, Outgoing, RESERVED_REPLY_BYTES};
 use tokio::sync::Notify;
@@ -293,7 +294,6 @@ impl SessionLoop {
             // Disconnect, so that the client retries the reads on another member.
             return Err(self.end(reason.into()));
         }
-        let local = &self.sessions.local;
         // Deferred reads run during apply and cannot wait, so their replies must fit the outbox's reserve.
         let waiting_max = (RESERVED_REPLY_BYTES / self.sessions.limits.znode_bytes.max(1)).max(1);
         let now = Instant::now();
@@ -319,7 +319,10 @@ impl SessionLoop {
                     if self.outbox.backlog().admit_large().is_err() && Instant::now() < backlog_deadline {
                         Box::pin(self.wait_backlog(&request, backlog_deadline)).await;
                     }
-                    let read = || local.read_for_session(self.id, xid, &request, waiting_max);
+                    let id = self.id;
+                    let read = move |local: &LocalState, request: &ReadRequest| {
+                        local.read_for_session(id, xid, request, waiting_max)
+                    };
                     while !self.sessions.reads.run_read(&request, read).await {
                         self.progress.notified().await;
                     }
@@ -358,8 +361,12 @@ impl SessionLoop {
     /// or `deadline` has passed. Most ZooKeeper clients do not retry a rejected read.
     async fn wait_backlog(&self, request: &ReadRequest, deadline: Instant) {
         let backlog = self.outbox.backlog();
-        let caller = Caller { identities: &self.identities, session: Some(self.id.0) };
-        let is_admitted = || self.sessions.local.admits_read(backlog, &caller, request);
+        let identities = self.identities.clone();
+        let session = Some(self.id.0);
+        let payer = backlog.clone();
+        let is_admitted = move |local: &LocalState, request: &ReadRequest| {
+            local.admits_read(&payer, &Caller { identities: &identities, session }, request)
+        };
         if !self.sessions.reads.run_read(request, is_admitted).await {
             // After a timeout, the read itself reports the overload.
             let _ = timeout_at(deadline, backlog.wait_for_capacity()).await;

@@ -106,6 +106,14 @@ impl LocalState {
         }
     }
 
+    /// Returns whether a connection's list of children would come from the cache.
+    pub fn is_cached(&self, request: &ReadRequest) -> bool {
+        let ReadRequest::List { path, .. } = request else { return false };
+        let caller = Caller { identities: &[Identity::superuser()], session: None };
+        let Some(stat) = self.with_state(|state| stat_of(state, path, &caller)) else { return false };
+        self.find_cached(&key_of_list(request, stat)).is_some()
+    }
+
     /// Drops all cached results of large reads. Call this periodically, because they do not expire by
     /// themselves.
     pub fn clear_shared_reads(&self) {
@@ -142,11 +150,7 @@ impl LocalState {
                 let Some(stat) = stat_of(state, path, caller).filter(|stat| has_many_children(*stat)) else {
                     return Found::Own(read());
                 };
-                let mut unwatched = request.clone();
-                if let ReadRequest::List { watch, .. } = &mut unwatched {
-                    *watch = None;
-                }
-                self.cached((unwatched, stat), backlog, read)
+                self.cached(key_of_list(request, stat), backlog, read)
             }
             _ => Found::Own(read()),
         }
@@ -167,9 +171,13 @@ impl LocalState {
         })
     }
 
+    fn find_cached(&self, key: &Key) -> Option<Arc<SharedRead>> {
+        self.shared_reads.lock().iter().find(|(known, _)| known == key).map(|(_, shared)| shared.clone())
+    }
+
     fn cached(&self, key: Key, backlog: &Backlog, read: impl FnOnce() -> ReadReply) -> Found {
-        if let Some((_, shared)) = self.shared_reads.lock().iter().find(|(known, _)| *known == key) {
-            return Found::Shared(shared.clone());
+        if let Some(shared) = self.find_cached(&key) {
+            return Found::Shared(shared);
         }
         let reply = read();
         let Ok(weight) = reply.result.as_ref().map(weight_of_read) else { return Found::Own(reply) };
@@ -187,6 +195,14 @@ impl LocalState {
         cache.push_back((key, shared.clone()));
         Found::Shared(shared)
     }
+}
+
+fn key_of_list(request: &ReadRequest, stat: Stat) -> Key {
+    let mut unwatched = request.clone();
+    if let ReadRequest::List { watch, .. } = &mut unwatched {
+        *watch = None;
+    }
+    (unwatched, stat)
 }
 
 /// Returns a node's `Stat` if the caller may read the node.
