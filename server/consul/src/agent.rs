@@ -12,10 +12,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::roles::Role;
+use quorate_core::id::MemberId;
 use quorate_core::registry::{ServiceName, Status, layout};
 use quorate_core::text::HostPort;
 use quorate_discovery::directory::Found;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use crate::blocking::{Wait, filter_mark};
 use crate::failure::{Failure, quoted};
@@ -216,28 +218,45 @@ pub fn datacenters(call: &Call<'_>) -> Response {
     Json([call.datacenter()]).into_response()
 }
 
-/// A member whose data is older names no leader. The shipped proxy then drops it within another 5.5 s, well before the
+/// A member whose data is older names no leader. The shipped proxy then drops it within another 5 s, well before the
 /// lock of a client behind it can pass on. Safety relies on this time, so no measurement extends it.
-const LEADER_AGE_MAX: Duration = Duration::from_millis(4500);
+const LEADER_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long a member that still serves waits for a leader that it may name. It exceeds the timeout of the proxy's check.
+const LEADER_WAIT: Duration = Duration::from_millis(1500);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
 /// date.
 ///
 /// Clients use this endpoint as a health check and send no token. So a caller without the reader role is not
 /// rejected, but gets the leader's name instead of its address.
-pub fn leader(call: &Call<'_>) -> Response {
+pub async fn leader(call: &Call<'_>) -> Response {
     let coordinator = call.coordinator();
-    let admin = &call.components.backend.admin;
-    let availability = coordinator.availability();
-    let is_current = availability.serving() == Serving::Current
-        && availability.data_age().is_some_and(|age| age < LEADER_AGE_MAX);
-    let leader = admin.membership.leader().filter(|_| is_current);
-    let leader = admin.membership.members().into_iter().find(|member| Some(member.id) == leader);
+    let leader = timeout(LEADER_WAIT, confirmed_leader(call)).await.ok().flatten();
+    let members = call.components.backend.admin.membership.members();
+    let leader = members.into_iter().find(|member| Some(member.id) == leader);
     let is_reader = !coordinator.authorizer().requires_roles()
         || coordinator.view().with_state(|state| state.has_role(&call.identities, Role::Reader));
     let shown =
         leader.map(|leader| if is_reader { leader.address.peer } else { format!("member-{}", leader.id) });
     Json(shown.unwrap_or_default()).into_response()
+}
+
+/// Waits until this member has a leader and recent data. Returns `None` once the member is stale.
+///
+/// An election or a pause usually ends soon. A check that failed at once would make the proxy drop a member that still
+/// commits, long before safety requires it.
+async fn confirmed_leader(call: &Call<'_>) -> Option<MemberId> {
+    let availability = call.coordinator().availability();
+    while availability.serving() == Serving::Current {
+        let is_recent = availability.data_age().is_some_and(|age| age < LEADER_AGE_MAX);
+        let leader = call.components.backend.admin.membership.leader();
+        if is_recent && leader.is_some() {
+            return leader;
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+    None
 }
 
 /// Handles `status/peers`: the peer addresses of the voters.

@@ -330,7 +330,7 @@ async fn read(call: &Call<'_>, endpoint: Read, name: &str) -> Result<Response, F
         Read::OwnHealth { is_id } => return agent::health(call, name, is_id).await,
         Read::Members => return agent::members(call).await,
         Read::Datacenters => return Ok(agent::datacenters(call)),
-        Read::Leader => return Ok(agent::leader(call)),
+        Read::Leader => return Ok(agent::leader(call).await),
         Read::Peers => return agent::peers(call).await,
         Read::Services => Selection::Services,
         Read::Nodes => Selection::Nodes,
