@@ -17,7 +17,7 @@ use quorate_storage::types::Vote;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::leadership_check::Claim;
+use super::leadership_check::LeaderView;
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::Machine;
 use crate::membership::voters::Voters;
@@ -78,14 +78,14 @@ impl FollowerQuorum {
 
     /// Returns this leader's read index, if the vote of `follower` completes its quorum.
     pub async fn read_index(&self, follower: u64, vote: Option<Vote>) -> Option<u64> {
-        let claim = self.claim(vote?).await?;
-        is_pair_a_quorum(&claim.voters, [follower, self.peers.node.member.0]).then_some(claim.index)
+        let view = self.view_for(vote?).await?;
+        is_pair_a_quorum(&view.voters, [follower, self.peers.node.member.0]).then_some(view.index)
     }
 
-    /// Returns this leader's claim, if a follower's `vote` is for it.
-    pub(super) async fn claim(&self, vote: Vote) -> Option<Claim> {
-        let claim = Claim::current(&self.peers.node, &self.elector, &self.proposals).await?;
-        (claim.vote == vote).then_some(claim)
+    /// Returns this leader's view, if a follower's `vote` is for it.
+    pub(super) async fn view_for(&self, vote: Vote) -> Option<LeaderView> {
+        let view = LeaderView::current(&self.peers.node, &self.elector, &self.proposals).await?;
+        (view.vote == vote).then_some(view)
     }
 
     /// Asks the voters besides `leader` whether they have a higher vote than `vote`.

@@ -62,27 +62,27 @@ struct Response {
     agrees: Option<bool>,
 }
 
-/// A leadership claim that a majority has yet to confirm: this member's Raft vote and the read index.
+/// What a leader assumes until a majority confirms it: its Raft vote, the read index and the voters.
 #[derive(Clone, Debug)]
-pub(super) struct Claim {
+pub(super) struct LeaderView {
     pub vote: Vote,
     pub index: u64,
     pub voters: Voters,
 }
 
-impl Claim {
+impl LeaderView {
     /// Returns `None` unless this member leads, and wants to go on leading.
-    pub async fn current(node: &Node, elector: &Elector, proposals: &Proposals) -> Option<Claim> {
+    pub async fn current(node: &Node, elector: &Elector, proposals: &Proposals) -> Option<LeaderView> {
         if elector.read(Machine::has_resigned) {
             return None;
         }
         let member = node.member.0;
         let has_overdue_write =
             proposals.earliest_deadline.borrow().is_some_and(|deadline| deadline <= Instant::now());
-        node.raft.with_raft_state(move |state| Claim::of(state, member, has_overdue_write)).await.ok()?
+        node.raft.with_raft_state(move |state| LeaderView::of(state, member, has_overdue_write)).await.ok()?
     }
 
-    fn of(state: &RaftState<TypeConfig>, member: u64, has_overdue_write: bool) -> Option<Claim> {
+    fn of(state: &RaftState<TypeConfig>, member: u64, has_overdue_write: bool) -> Option<LeaderView> {
         let vote = *state.vote_ref();
         if !vote.is_committed() || *vote.leader_id().node_id() != member {
             return None;
@@ -97,7 +97,7 @@ impl Claim {
             committed.is_none_or(|committed| committed.index() <= index),
             "a read index covers all that is committed"
         );
-        Some(Claim {
+        Some(LeaderView {
             vote,
             index,
             voters: Voters(state.membership_state.effective().membership().get_joint_config().clone()),
@@ -132,18 +132,18 @@ impl LeadershipCheck {
     /// # Cancel safety
     /// Cancel safe: the next round ignores responses to a cancelled one.
     pub async fn round(&mut self) -> Option<u64> {
-        let claim = Claim::current(&self.peers.node, &self.elector, &self.proposals).await?;
-        let voters: BTreeSet<u64> = claim.voters.0.iter().flatten().copied().collect();
-        self.majority_agrees(&claim, voters).await.then_some(claim.index)
+        let view = LeaderView::current(&self.peers.node, &self.elector, &self.proposals).await?;
+        let voters: BTreeSet<u64> = view.voters.0.iter().flatten().copied().collect();
+        self.majority_agrees(&view, voters).await.then_some(view.index)
     }
 
     /// Asks `voters` to confirm that this member is still the leader. Returns `true` once a majority has agreed, and
     /// `false` once a majority is no longer possible.
-    async fn majority_agrees(&mut self, claim: &Claim, voters: BTreeSet<u64>) -> bool {
-        self.start_round(&voters, claim.vote);
+    async fn majority_agrees(&mut self, view: &LeaderView, voters: BTreeSet<u64>) -> bool {
+        self.start_round(&voters, view.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.peers.node.member.0]), voters);
-        while !claim.is_majority(&agree) && !is_injected(InjectedBug::OneVoterConfirms) {
-            if !claim.is_majority(&may_agree) {
+        while !view.is_majority(&agree) && !is_injected(InjectedBug::OneVoterConfirms) {
+            if !view.is_majority(&may_agree) {
                 return false;
             }
             let Some(response) = self.responses.recv().await else { return false };

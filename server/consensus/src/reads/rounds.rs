@@ -94,8 +94,8 @@ async fn run(reads: Arc<Reads>, follower_quorum: FollowerQuorum, schedule: Arc<M
                 index = round(&reads, peers, &mut confirmation, leader, vote) => index,
             };
             // Rounds use pooled connections, which keep working if the leader accepts no new ones. A leader that
-            // takes no writes must neither keep its lease nor keep this member serving. Only a connection for writes
-            // resets the time: a round that finds the pool in use fails while the others succeed.
+            // takes no writes must neither keep the leader lease nor keep this member serving. Only a connection for
+            // writes resets the time: a round that finds the pool in use fails while the others succeed.
             let cannot_connect = proposals.cannot_connect.load(Ordering::Relaxed);
             let read_only_since = {
                 let since = &mut schedule.lock().read_only_since;
@@ -109,7 +109,7 @@ async fn run(reads: Arc<Reads>, follower_quorum: FollowerQuorum, schedule: Arc<M
             match index.zip(leader.filter(counts)) {
                 Some((index, leader)) => {
                     schedule.lock().last_took = began.elapsed();
-                    // A leader that responds, but cannot reach its followers, must not keep its lease.
+                    // A leader that responds, but cannot reach its followers, must not keep its leader lease.
                     if vote.is_none() {
                         elector.report(Event::Confirmed { leader });
                     }

@@ -113,13 +113,13 @@ impl Touches {
             return self.touch_on_leader(sessions, sender, vote).await.map(PeerResponse::Touch);
         };
         let withheld = self.receiver.touch(sessions);
-        // The claim is read afterwards, so that its index covers any expiry that has made the leader skip a session.
-        let claim = self
+        // The view is read afterwards, so that its index covers any expiry that has made the leader skip a session.
+        let view = self
             .follower_quorum
-            .claim(vote)
+            .view_for(vote)
             .await
             .ok_or_else(|| unavailable("the vote is not this leader's"))?;
-        Ok(PeerResponse::UnconfirmedTouch(TouchResponse { index: claim.index, withheld }, claim.voters.0))
+        Ok(PeerResponse::UnconfirmedTouch(TouchResponse { index: view.index, withheld }, view.voters.0))
     }
 
     /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
