@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::request::Consistency;
+use quorate_core::tree::znode::Stat;
 
 use super::contender::wait_for_event;
 use super::resumable::{Finished, Resumable};
@@ -27,19 +28,13 @@ use crate::watch::OneShot;
 pub struct Barrier {
     client: Client,
     path: String,
-    opening: Resumable<Result<Opened>>,
-}
-
-/// The read that has shown that a barrier was open.
-struct Opened {
-    is_closed_again: bool,
-    changed: OneShot,
+    reading: Resumable<Result<(Option<Stat>, OneShot)>>,
 }
 
 impl Barrier {
     /// Returns the barrier at `path`. It is open until [`Barrier::close`].
     pub fn new(client: &Client, path: impl Into<String>) -> Barrier {
-        Barrier { client: client.clone(), path: path.into(), opening: Resumable::default() }
+        Barrier { client: client.clone(), path: path.into(), reading: Resumable::default() }
     }
 
     /// Closes the barrier, and returns whether it was open. It stays closed after the session ends.
@@ -80,31 +75,29 @@ impl Barrier {
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the barrier's node.
     ///
     /// # Cancel safety
-    /// This method is cancel safe. If it was dropped, it can miss that the barrier was open for a moment.
+    /// This method is cancel safe. The next call uses the read that was in flight, unless the client has since learnt
+    /// of a change. It does not see that the barrier was open between the two calls.
     pub async fn wait(&self) -> Result<()> {
-        loop {
-            let Finished { output, was_resumed } = self.opening.run(|| self.clone().until_open()).await;
-            let opened = output?;
-            // What an earlier call has read counts only if it still holds.
-            if !was_resumed || !opened.is_closed_again && !opened.changed.has_fired() {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn until_open(self) -> Result<Opened> {
         let mut consistency = Consistency::Linearizable;
         let mut closed_at = None;
         loop {
-            let (stat, changed) = self.client.exists(&self.path).consistency(consistency).and_watch().await?;
+            let Finished { output, was_resumed } = self.reading.run(|| self.clone().read(consistency)).await;
+            let (stat, changed) = output?;
+            if was_resumed && changed.has_fired() {
+                continue;
+            }
             // Another node shows that the barrier was open in between.
             if stat.is_none_or(|stat| *closed_at.get_or_insert(stat.czxid) != stat.czxid) {
-                return Ok(Opened { is_closed_again: stat.is_some(), changed });
+                return Ok(());
             }
             wait_for_event(changed).await?;
             // Only the first read must be linearizable. The watch has reported every change since then, so
             // later reads can use session consistency.
             consistency = Consistency::Session;
         }
+    }
+
+    async fn read(self, consistency: Consistency) -> Result<(Option<Stat>, OneShot)> {
+        self.client.exists(&self.path).consistency(consistency).and_watch().await
     }
 }

@@ -98,6 +98,20 @@ async fn a_barrier_and_a_queue_return_only_what_still_holds() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_wait_that_follows_a_timeout_sees_a_brief_opening() -> Result<()> {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let barrier = Barrier::new(&client, "/barrier");
+    barrier.close().await?;
+    assert!(tokio::time::timeout(Duration::from_millis(60), barrier.wait()).await.is_err());
+    let mut wait = std::pin::pin!(barrier.wait());
+    assert!(tokio::time::timeout(Duration::from_millis(60), &mut wait).await.is_err());
+    barrier.open().await?;
+    barrier.close().await?;
+    tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the barrier was open during the call")
+}
+
+#[tokio::test]
 async fn shards_report_their_events() -> Result<()> {
     let fake = Fake::start().await;
     let client = fake.client().await;
