@@ -164,3 +164,19 @@ def test_a_client_at_its_limit_of_claims_still_gets_large_responses(stack):
     reader = Stream(host)
     reader.send(requests=[{"xid": 1, "get": {"path": BIG}}])
     assert not next(reader.replies).HasField("error")
+
+
+def test_a_slow_reader_costs_its_team_no_lock(stack):
+    cluster = stack.enter_context(Shared(1))
+    shop = cluster.team("shop")
+    host = stack.enter_context(Host(shop, 2))
+    holder = Stream(host, with_claims=True)
+    for number in range(30):
+        host.kazoo.create(f"{BIG}{number}", bytes(900_000))
+        reads = [{"xid": xid, "get": {"path": f"{BIG}{number}"}} for xid in range(1, 50)]
+        Stream(stack.enter_context(Host(shop, 2))).send(requests=reads)
+    # Beyond this, the member rejects the team's large responses.
+    eventually(lambda: cluster.admin.usage()["shop", "queue_bytes"] > 20 << 20)
+    for xid in range(1, 21):
+        holder.send(requests=[{"xid": xid, "claim": {"lock": {"path": f"/apps/shop/lock{xid}"}}}])
+        assert next(holder.notices).state == session_pb2.Notice.STATE_HELD

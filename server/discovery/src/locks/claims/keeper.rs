@@ -122,7 +122,7 @@ impl Keeper {
 
     pub fn set_node(&mut self, node: Node) {
         self.node = Some(node);
-        self.charge.request = None;
+        self.charge.release_request();
     }
 
     /// Returns the client's latest update. [`Keeper::wait`] returns after a later one.

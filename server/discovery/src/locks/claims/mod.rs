@@ -44,7 +44,7 @@ use crate::writer::Writer;
 
 /// The maximum number of a stream's claims. Beyond it, the stream ends.
 const CLAIMS_MAX: usize = 2 * EPHEMERALS_MAX;
-/// A stream may have this many small claims whatever other streams hold, so that a slow reader costs no client its lock.
+/// A stream may have this many small claims whatever other streams hold, so that a leak costs no other client its lock.
 const CLAIMS_RESERVED: usize = 16;
 /// The maximum memory of a stream's claims that have no node yet. Further claims are rejected.
 const STARTING_BYTES_MAX: usize = 32 << 20;
@@ -95,17 +95,20 @@ struct Table {
     notice_share: BacklogShare,
 }
 
-/// Counts the memory of a claim's keeper.
+/// Counts the memory of a claim.
 struct Charge {
-    keeper: Reservation,
-    /// The request is kept only until the claim has its node.
-    request: Option<RequestCharge>,
+    /// The claim's part of the client's pool of claims. It includes the request until the claim has its node.
+    reservation: Reservation,
+    keeper_bytes: usize,
+    /// Counts against [`STARTING_BYTES_MAX`] until the claim has its node.
+    starting: Option<OwnedSemaphorePermit>,
 }
 
-/// Counts a claim's request against [`STARTING_BYTES_MAX`] and in the client's backlog.
-struct RequestCharge {
-    _permit: OwnedSemaphorePermit,
-    _share: BacklogShare,
+impl Charge {
+    fn release_request(&mut self) {
+        self.reservation.set(self.keeper_bytes);
+        self.starting = None;
+    }
 }
 
 impl Claims {
@@ -209,17 +212,19 @@ impl Claims {
             return None;
         }
         let keeper_bytes = claim.keeper_bytes(identities);
-        let mut charge =
-            Charge { keeper: self.stream.outbox.backlog().reservation_for_claim(), request: None };
-        charge.keeper.set(keeper_bytes);
+        let reservation = self.stream.outbox.backlog().reservation_for_claim();
+        let mut charge = Charge { reservation, keeper_bytes, starting: None };
+        let bytes = if adopted.is_some() { keeper_bytes } else { keeper_bytes + claim.bytes };
+        charge.reservation.set(bytes);
         // A claim that has its node was admitted on an earlier stream, and must not be lost to a shortage.
         if adopted.is_none() {
             // The session may still have contenders for the instance's shards, which only a keeper deletes.
             let must_clean_up =
                 may_have_shards && claim.update.shards.is_some() && !self.unclaimed.is_empty();
-            let admitted = if must_clean_up { Ok(()) } else { self.stream.admit(&claim, &charge.keeper) };
-            match admitted.and_then(|()| self.stream.charge_request(keeper_bytes, claim.bytes)) {
-                Ok(request) => charge.request = Some(request),
+            let admitted =
+                if must_clean_up { Ok(()) } else { self.stream.admit(&claim, &charge.reservation) };
+            match admitted.and_then(|()| self.stream.count_as_starting(bytes)) {
+                Ok(permit) => charge.starting = Some(permit),
                 // Ending the claim would leave those contenders behind, so the client must reconnect and resend it.
                 Err(error) if must_clean_up => {
                     self.stream.outbox.close(error);
@@ -249,29 +254,28 @@ impl Claims {
 }
 
 impl Stream {
-    /// Checks that the client has memory left for a new claim, whose `keeper` is already counted.
-    fn admit(&self, claim: &Claim, keeper: &Reservation) -> Result<(), Error> {
+    /// Checks that the client has memory left for a new claim, whose `reservation` is already counted.
+    fn admit(&self, claim: &Claim, reservation: &Reservation) -> Result<(), Error> {
         if claim.bytes < SHORT_QUEUE_BYTES && self.table.lock().updates.len() < CLAIMS_RESERVED {
             return Ok(());
         }
-        if keeper.pool().check(keeper.owner(), 0).is_ok() && self.outbox.backlog().admit_large().is_ok() {
+        if reservation.pool().check(reservation.owner(), 0).is_ok() {
             return Ok(());
         }
-        let detail = "the client's claims or unread responses exceed its share of this member's memory; \
+        let detail = "the client's claims exceed its share of this member's memory; \
                       retry with backoff or raise client_memory_mb";
         Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
-    fn charge_request(&self, keeper_bytes: usize, request_bytes: usize) -> Result<RequestCharge, Error> {
-        let bytes = (keeper_bytes + request_bytes).min(STARTING_BYTES_MAX);
-        let permit = self.starting_bytes.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
+    fn count_as_starting(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+        let permits = bytes.min(STARTING_BYTES_MAX) as u32;
+        self.starting_bytes.clone().try_acquire_many_owned(permits).map_err(|_| {
             let detail = format!(
                 "the session's new claims exceed {} MiB; retry with backoff",
                 STARTING_BYTES_MAX >> 20
             );
             Error::new(ErrorKind::Overloaded, detail)
-        })?;
-        Ok(RequestCharge { _permit: permit, _share: self.outbox.backlog().share(request_bytes) })
+        })
     }
 
     fn retry_delay(&self) -> Duration {
