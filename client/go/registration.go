@@ -55,7 +55,7 @@ type Registration struct {
 	// adjustments has an operator's drain and weight, for registering again. Only the task uses it.
 	adjustments *pb.Adjustments
 
-	// reporting is a semaphore for one report, so that a repeated report cannot overtake a newer one.
+	// reporting is a semaphore. A report takes one slot, and a repeated one all, so that it cannot overtake a newer one.
 	reporting      chan struct{}
 	isRepeatQueued atomic.Bool
 
@@ -83,7 +83,7 @@ func (c *Client) Register(
 	}
 	r := &Registration{
 		shards: shards, client: c, name: c.serviceName(service), instance: instance,
-		reporting: make(chan struct{}, 1), reported: &pb.InstanceReport{},
+		reporting: make(chan struct{}, reportsInFlightMax), reported: &pb.InstanceReport{},
 	}
 	if err := r.task.start(ctx, c, r.run); err != nil {
 		return nil, err

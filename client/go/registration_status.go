@@ -26,6 +26,9 @@ const (
 // reportDelayMax is how long a working member may keep a report only in memory: twice its interval for writing loads.
 const reportDelayMax = 10 * time.Second
 
+// reportsInFlightMax limits an instance's concurrent reports. Further ones wait.
+const reportsInFlightMax = 256
+
 var errRegisteringAgain = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the instance is not registered at the moment")
 
 // ReportHealth sets the instance's health, with a reason for people. The cluster publishes at most one change a second.
@@ -100,8 +103,10 @@ func (r *Registration) repeatReport(lastWorkedAt time.Time) {
 	}
 	// A client that is closing has nothing to repeat.
 	_ = r.client.spawn(func() {
-		r.reporting <- struct{}{}
-		defer func() { <-r.reporting }()
+		for range reportsInFlightMax {
+			r.reporting <- struct{}{}
+			defer func() { <-r.reporting }()
+		}
 		r.isRepeatQueued.Store(false)
 		r.mu.Lock()
 		latest := proto.CloneOf(r.reported)

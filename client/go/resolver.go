@@ -161,11 +161,20 @@ func (c *serviceChannel) Build(
 		// An error only asks for another resolution, which the next update brings.
 		_ = conn.UpdateState(resolver.State{Attributes: attributes.New(resolutionKey{}, &resolution{c, table})})
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	go c.client.followTables(ctx, c.routesKey, func(table *routing.Table) {
+	onTable := func(table *routing.Table) {
 		c.standby.Store(nil)
 		update(table, false)
-	}, conn.ReportError)
+	}
+	onRefusal := func(err error) {
+		// A channel that has a table keeps using it, and a standby table counts too.
+		if standby := c.standby.Load(); standby != nil && !standby.IsEmpty() {
+			update(standby, true)
+		} else {
+			conn.ReportError(err)
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	go c.client.followTables(ctx, c.routesKey, onTable, onRefusal)
 	if standby := c.standby.Load(); standby != nil {
 		go func() {
 			// A late member may be frozen. The call does not wait until that is certain, unless it would only fail.

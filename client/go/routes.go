@@ -89,6 +89,10 @@ func (s *serviceCopies) acquire(c *Client, key routesKey) *routes {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.byKey[key]
+	// A channel's first call would use the copy of the other channels anyway, so it needs no standby beside that.
+	if shared := s.byKey[routesKey{name: key.name, zone: key.zone}]; shared != nil && shared.ctx.Err() == nil {
+		r = shared
+	}
 	if r == nil || r.ctx.Err() != nil {
 		r = followService(c, key)
 		if s.byKey == nil {

@@ -29,7 +29,11 @@ public final class RouteFeeds {
   }
 
   synchronized RouteFeed subscribe(RouteFeed.Key key, Runnable listener) {
-    var feed = feeds.computeIfAbsent(key, absent -> new RouteFeed(calls, key, this::warnOnce));
+    // A channel's first call would use the feed of the other channels anyway, so it needs no standby beside that.
+    RouteFeed feed = feeds.get(new RouteFeed.Key(key.name(), key.zone(), false));
+    if (feed == null) {
+      feed = feeds.computeIfAbsent(key, absent -> new RouteFeed(calls, key, this::warnOnce));
+    }
     feed.listeners.add(listener);
     return feed;
   }
