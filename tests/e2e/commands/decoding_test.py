@@ -129,6 +129,8 @@ def test_a_condition_compares_json_values_and_rejects_an_unknown_syntax(cluster,
     for option in "--where=*.0=2", "--where=isr[]=2", "--where=isr[-1]=2", "--where=$.port", "--field=/isr/0":
         assert cluster.cli.attempt("find", "/where", option).returncode == 2, option
     assert cluster.cli.run("find", "/where", "--where=absent[3].key") == ""
+    # The first condition keeps the second from being evaluated.
+    assert cluster.cli.run("find", "/where", "--where=port=1", "--where=*=1") == ""
 
 
 def test_a_search_for_a_field_reports_invalid_json(cluster, put):

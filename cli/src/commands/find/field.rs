@@ -12,23 +12,30 @@ use crate::failure::{Failure, Outcome};
 pub struct Field {
     path: String,
     is_found: Arc<AtomicBool>,
+    /// Whether some value lacks the field. Other conditions can keep it from being looked up at all.
+    is_missed: Arc<AtomicBool>,
 }
 
 impl From<&str> for Field {
     fn from(path: &str) -> Field {
-        Field { path: path.into(), is_found: Arc::default() }
+        Field { path: path.into(), is_found: Arc::default(), is_missed: Arc::default() }
     }
 }
 
 impl Field {
     pub fn of(&self, value: &Searched<'_>) -> Option<Json> {
-        value.field(&self.path).inspect(|_| self.is_found.store(true, Ordering::Relaxed))
+        let field = value.field(&self.path);
+        let outcome = if field.is_some() { &self.is_found } else { &self.is_missed };
+        outcome.store(true, Ordering::Relaxed);
+        field
     }
 
     /// Rejects a path in the syntax of jq, JSONPath or a JSON pointer, which would silently select nothing. This comes
     /// after the search, because a key may have any of those characters.
     pub fn check_understood(&self) -> Outcome {
-        if self.is_found.load(Ordering::Relaxed) || is_plain(&self.path) {
+        let is_always_missing =
+            self.is_missed.load(Ordering::Relaxed) && !self.is_found.load(Ordering::Relaxed);
+        if !is_always_missing || is_plain(&self.path) {
             return Ok(());
         }
         Err(Failure::usage(format!(
