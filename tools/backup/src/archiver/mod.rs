@@ -224,7 +224,11 @@ impl<'a> Archiver<'a> {
         let archiving = async {
             tokio::select! {
                 surveyed = self.begin_survey() => surveyed?,
-                _ = &mut stop => return Ok(()),
+                _ = &mut stop => {
+                    // A script must not take this for a backup.
+                    let stopped = Error::other("the backup was stopped before it had stored anything");
+                    return if self.options.once { Err(stopped) } else { Ok(()) };
+                }
             }
             let ended = self.archive(&mut stop).await;
             let stored = self.store_pending().await;

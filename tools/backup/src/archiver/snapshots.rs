@@ -43,6 +43,8 @@ impl LastSnapshot {
 
 /// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
 pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
+    // The upload needs this check too. Failing now spares the cluster a snapshot for each attempt.
+    store.check_format().await?;
     let mut partial = store.begin()?;
     let saved = download::current(cluster, &mut partial, &store.public_keys, &Silent).await?;
     let (time, record) = saved.summary?;

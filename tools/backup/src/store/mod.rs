@@ -170,7 +170,7 @@ impl Store {
     }
 
     /// Fails if another job has encrypted the backup, to which this one would add plaintext.
-    async fn check_format(&self) -> Result {
+    pub(crate) async fn check_format(&self) -> Result {
         // A directory's lock keeps other jobs out.
         if self.public_keys.is_empty() && !matches!(self.backend, Backend::Directory(_)) {
             self.keep_archive().await.map_err(Error::retryable)?;
