@@ -10,7 +10,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quorate_coordination::serving::Serving;
 use quorate_core::access::roles::Role;
 use quorate_core::id::MemberId;
 use quorate_core::registry::{ServiceName, Status, layout};
@@ -248,7 +247,7 @@ pub async fn leader(call: &Call<'_>) -> Response {
 /// commits, long before safety requires it.
 async fn confirmed_leader(call: &Call<'_>) -> Option<MemberId> {
     let availability = call.coordinator().availability();
-    while availability.serving() == Serving::Current {
+    while availability.ensure_serving().await.is_ok() {
         let is_recent = availability.data_age().is_some_and(|age| age < LEADER_AGE_MAX);
         let leader = call.components.backend.admin.membership.leader();
         if is_recent && leader.is_some() {

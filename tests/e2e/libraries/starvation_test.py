@@ -1,16 +1,42 @@
 """Members that run only in short bursts keep their clients, and the clients keep their locks."""
 
+import random
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 
 from support.cluster import Cluster, frozen
 from support.polling import eventually
-from support.starvation import starved
 
 from .driver import LONG_TTL, Driver
 
 LIBRARIES = ("go", "java", "python", "rust")
+PAUSES = 40
+
+
+@contextmanager
+def starved(processes):
+    """Lets each process run for about 50 ms between pauses of about a second. Yields whether that has ended."""
+    stop = threading.Event()
+
+    def starve(seed, process):
+        draw = random.Random(seed).uniform
+        for _ in range(PAUSES):
+            with frozen(process):
+                stop.wait(draw(0.5, 1.5))
+            stop.wait(draw(0.025, 0.075))
+
+    with ThreadPoolExecutor(len(processes)) as pool:
+        faults = [pool.submit(starve, *each) for each in enumerate(processes)]
+        try:
+            yield lambda: all(fault.done() for fault in faults)
+        finally:
+            stop.set()
+        for fault in faults:
+            fault.result()
 
 
 @pytest.mark.parametrize("members", [3, 5])
