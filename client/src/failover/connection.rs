@@ -234,11 +234,14 @@ impl Connection {
         self.traffic.received()
     }
 
-    /// Returns whether the connection has transferred more than pings since it had `received` that many bytes.
-    pub(crate) fn has_progressed_since(&self, received: u64) -> bool {
+    /// Returns whether the connection has transferred more than pings in the `elapsed` time since it had `received` that
+    /// many bytes.
+    pub(crate) fn has_progressed_since(&self, received: u64, elapsed: Duration) -> bool {
         let bytes = self.received() - received;
+        // Over a long time, pings add up too.
+        let bytes_min = PROGRESS_MIN * elapsed.as_secs().max(1);
         // During an upload, the member sends only small window updates.
-        bytes >= PROGRESS_MIN || bytes > 0 && self.traffic.upload_time() >= TICK
+        bytes >= bytes_min || bytes > 0 && self.traffic.upload_time() >= TICK
     }
 
     pub(super) fn is_open(&self) -> bool {

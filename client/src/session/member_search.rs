@@ -2,7 +2,7 @@
 //!
 //! A session stays with its member while bytes arrive and the session is renewed. The socket checks the bytes. If a
 //! heartbeat's acknowledgement is overdue, a [`MemberSearch`] renews the session on another connection. The session
-//! moves there, unless the acknowledgement only waits behind data or the other member is slow too.
+//! moves there, unless the acknowledgement only waits behind data or, for a while, if the other member is slow too.
 
 use std::time::Duration;
 
@@ -21,12 +21,14 @@ pub(super) struct MemberSearch {
     started: Instant,
     /// The bytes that the current connection had received when the session was last renewed.
     received_at_renewal: u64,
+    renewed: Instant,
 }
 
 impl MemberSearch {
     /// Returns an idle search, for a session that has just been renewed.
     pub(super) fn new(current: &Connection) -> MemberSearch {
-        MemberSearch { renewal: None, started: Instant::now(), received_at_renewal: current.received() }
+        let now = Instant::now();
+        MemberSearch { renewal: None, started: now, received_at_renewal: current.received(), renewed: now }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -63,8 +65,13 @@ impl MemberSearch {
             return true;
         }
         // A new connection would start the transfer over, and might never complete it.
-        if current.has_progressed_since(self.received_at_renewal) {
+        if current.has_progressed_since(self.received_at_renewal, self.renewed.elapsed()) {
             return false;
+        }
+        // A session that only renewals keep alive gets no events, so as a waiter it would block its lock for good.
+        let overdue_for = heartbeats.acknowledgement_overdue_at().map(|at| at.elapsed()).unwrap_or_default();
+        if overdue_for >= heartbeats.session_timeout() / 2 {
+            return true;
         }
         // If the other member is slow too, the session could expire while it attaches there.
         self.started.elapsed() < heartbeats.acknowledgement_timeout() / 2
