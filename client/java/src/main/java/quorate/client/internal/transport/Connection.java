@@ -52,6 +52,7 @@ public final class Connection {
   private final Loop loop;
   private final MemberDialer dialer;
   private final Login login;
+  private final ReceivedBytes received = new ReceivedBytes();
   private final HealthCheck health;
   private final Set<CompletableFuture<Void>> pauses = new LinkedHashSet<>();
   private Runnable onOpened;
@@ -67,7 +68,7 @@ public final class Connection {
     this.loop = loop;
     this.dialer = dialer;
     this.login = login;
-    health = new HealthCheck(loop, dialer);
+    health = new HealthCheck(loop, dialer, received);
   }
 
   /** Returns how long a member may send nothing. A session must outlast that, an election and a new connection. */
@@ -96,7 +97,7 @@ public final class Connection {
   }
 
   public long receivedBytes() {
-    return dialer.received.bytes();
+    return received.bytes();
   }
 
   /** Returns the header that new calls carry, or null. */
@@ -162,7 +163,7 @@ public final class Connection {
     } else {
       ManagedChannel used = channel;
       openCalls++;
-      var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(deadline);
+      var options = received.callOptions().withCallCredentials(login).withDeadline(deadline);
       rpc.start(used, method, options, request, onMessage);
       rpc.then(response -> openCalls--, error -> {
         openCalls--;

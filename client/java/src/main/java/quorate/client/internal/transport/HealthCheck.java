@@ -28,13 +28,15 @@ final class HealthCheck {
 
   private final Loop loop;
   private final MemberDialer dialer;
+  private final ReceivedBytes received;
   /** Each timeout doubles the next one, or a client would keep leaving members that all pause for longer. */
   private int doublings;
   private Deadline slowLinkUntil = Waits.after(Duration.ZERO);
 
-  HealthCheck(Loop loop, MemberDialer dialer) {
+  HealthCheck(Loop loop, MemberDialer dialer, ReceivedBytes received) {
     this.loop = loop;
     this.dialer = dialer;
+    this.received = received;
   }
 
   /**
@@ -42,7 +44,7 @@ final class HealthCheck {
    * the timeout. The response itself may wait behind data for as long as any bytes arrive.
    */
   Pending<Void> run(Channel channel, Duration timeout, Supplier<Duration> uploadTime, Runnable onUnresponsive) {
-    Pending<Void> check = dialer.probe(channel, null);
+    Pending<Void> check = dialer.probe(channel, received.callOptions());
     var probe = new Probe(check, timeout.multipliedBy(1L << doublings), uploadTime, onUnresponsive);
     sample(probe, Duration.ZERO);
     return probe.check;
@@ -54,12 +56,12 @@ final class HealthCheck {
   }
 
   private void sample(Probe probe, Duration silence) {
-    long bytesBefore = dialer.received.bytes();
+    long bytesBefore = received.bytes();
     loop.atMost(SAMPLE_INTERVAL, probe.check.result).thenRun(() -> {
       if (probe.check.result.isDone()) {
         return;
       }
-      Duration total = dialer.received.bytes() > bytesBefore ? Duration.ZERO : silence.plus(SAMPLE_INTERVAL);
+      Duration total = received.bytes() > bytesBefore ? Duration.ZERO : silence.plus(SAMPLE_INTERVAL);
       if (total.compareTo(probe.timeout) >= 0 && !isSlowUpload(total, probe.uploadTime.get())) {
         doublings = Math.min(doublings + 1, DOUBLINGS_MAX);
         probe.check.giveUp(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));

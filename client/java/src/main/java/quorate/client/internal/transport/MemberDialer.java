@@ -3,7 +3,6 @@ package quorate.client.internal.transport;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ChannelCredentials;
-import io.grpc.Deadline;
 import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
 import io.grpc.ManagedChannelBuilder;
@@ -54,7 +53,6 @@ public final class MemberDialer {
 
   record Found(MemberHost address, ManagedChannel channel) {}
 
-  final ReceivedBytes received = new ReceivedBytes();
   private final Loop loop;
   private final List<MemberHost> addresses;
   private final Security security;
@@ -117,11 +115,10 @@ public final class MemberDialer {
     }
   }
 
-  /** Asks whether a member can serve sessions. The result fails if it cannot. The deadline may be null. */
-  Pending<Void> probe(Channel channel, Deadline deadline) {
+  /** Asks whether a member can serve sessions. The result fails if it cannot. */
+  Pending<Void> probe(Channel channel, CallOptions options) {
     var serving = new Pending<Void>();
     var check = new Rpc<HealthCheckRequest, HealthCheckResponse>(loop);
-    var options = CallOptions.DEFAULT.withDeadline(deadline);
     var request = HealthCheckRequest.newBuilder().setService(SESSIONS_SERVICE).build();
     check.start(channel, HealthGrpc.getCheckMethod(), options, request, null);
     check.then(response -> {
@@ -160,7 +157,7 @@ public final class MemberDialer {
       // A name may have several addresses, of which the first belongs to a frozen member.
       var shuffled = Map.of("pick_first", Map.of("shuffleAddressList", true));
       builder.defaultServiceConfig(Map.of("loadBalancingConfig", List.of(shuffled)));
-      builder.maxInboundMessageSize(RESPONSE_BYTES_MAX).intercept(received);
+      builder.maxInboundMessageSize(RESPONSE_BYTES_MAX);
       // gRPC's own pool fails the channel for good if it cannot start a thread.
       builder.executor(Threads.URGENT).offloadExecutor(Threads.URGENT);
       if (builder.getClass().getName().equals(NettyThread.BUILDER_CLASS)) {
@@ -236,8 +233,8 @@ public final class MemberDialer {
     private void check(int attempt, MemberHost address, ManagedChannel channel) {
       boolean isLong = withLongAttempt.add(address);
       channels.add(channel);
-      Deadline deadline = Waits.after(isLong ? LONG_ATTEMPT : SHORT_ATTEMPT);
-      probe(channel, deadline).result.thenCompose(serving -> verify.apply(channel)).whenComplete((verified, error) -> {
+      var options = CallOptions.DEFAULT.withDeadline(Waits.after(isLong ? LONG_ATTEMPT : SHORT_ATTEMPT));
+      probe(channel, options).result.thenCompose(serving -> verify.apply(channel)).whenComplete((verified, error) -> {
         channels.remove(channel);
         if (error == null && search == this) {
           stop();

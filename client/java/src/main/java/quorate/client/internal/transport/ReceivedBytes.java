@@ -1,25 +1,24 @@
 package quorate.client.internal.transport;
 
 import io.grpc.CallOptions;
-import io.grpc.Channel;
-import io.grpc.ClientCall;
-import io.grpc.ClientInterceptor;
 import io.grpc.ClientStreamTracer;
 import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
 import java.util.concurrent.atomic.AtomicLong;
 
-/** Counts the bytes of responses, including those that have only partly arrived. */
-final class ReceivedBytes extends ClientStreamTracer.Factory implements ClientInterceptor {
+/**
+ * Counts the bytes of the current member's responses, including those that have only partly arrived. The calls of a
+ * search must not count, or other members would make a frozen one look alive.
+ */
+final class ReceivedBytes extends ClientStreamTracer.Factory {
   private final AtomicLong total = new AtomicLong();
 
   long bytes() {
     return total.get();
   }
 
-  @Override
-  public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
-    return next.newCall(method, options.withStreamTracerFactory(this));
+  /** Returns the options of a call whose response counts. */
+  CallOptions callOptions() {
+    return CallOptions.DEFAULT.withStreamTracerFactory(this);
   }
 
   @Override
