@@ -51,7 +51,7 @@ OTHERS = {
     "ephemerals": lambda _: {"prefix": LONG},
     "count_descendants": lambda _: {"path": LONG},
     "multi_read": lambda _: {"reads": [{"get": {"path": BIG}}] * 4},
-    "multi_read of many parts": lambda _: {"reads": [{"get": {"path": LONG[:200]}}] * 40},
+    "multi_read of many parts": lambda _: {"reads": [{"get": {"path": LONG[:200]}}] * 1000},
     "who_am_i": lambda _: {},
     "sync": lambda _: {"path": LONG},
     "read_sessions": lambda _: {},

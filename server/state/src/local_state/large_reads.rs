@@ -20,12 +20,10 @@ use super::LocalState;
 use crate::client_memory::{Backlog, BacklogShare};
 use crate::sessions::outbox::weight_of_read;
 
-/// A list of at least this many children is large.
+/// A list of at least this many children is large, and a request that reads as many nodes is expensive.
 const LARGE_CHILDREN: u32 = 1000;
 /// A value of at least this many bytes is large.
 const LARGE_DATA_BYTES: usize = 64 << 10;
-/// A request that combines more than this many reads counts as expensive, even if each read is cheap.
-const MULTI_PARTS_MAX: usize = 32;
 /// The number of cached results beyond which the oldest is dropped.
 const CACHED_MAX: usize = 32;
 /// The estimated bytes of cached results beyond which the oldest is dropped. The newest is always kept.
@@ -91,14 +89,9 @@ impl LocalState {
     /// Returns whether a read may take a millisecond or more.
     pub fn is_expensive(&self, request: &ReadRequest) -> bool {
         match request {
-            ReadRequest::List { path, limit: 0 | LARGE_CHILDREN.., .. }
-            | ReadRequest::ListExcept { path, .. } => {
-                let caller = Caller { identities: &[Identity::superuser()], session: None };
-                self.with_state(|state| stat_of(state, path, &caller)).is_some_and(has_many_children)
-            }
-            ReadRequest::Multi(parts) => {
-                parts.len() > MULTI_PARTS_MAX || parts.iter().any(|part| self.is_expensive(part))
-            }
+            ReadRequest::List { limit: 0 | LARGE_CHILDREN.., .. }
+            | ReadRequest::ListExcept { .. }
+            | ReadRequest::Multi(_) => self.with_state(|state| nodes_read(state, request)) >= LARGE_CHILDREN,
             ReadRequest::CountDescendants { .. } | ReadRequest::Ephemerals { .. } | ReadRequest::Sessions => {
                 true
             }
@@ -194,6 +187,30 @@ impl LocalState {
         }
         cache.push_back((key, shared.clone()));
         Found::Shared(shared)
+    }
+}
+
+/// Returns about how many nodes a get, a list or a combination of them reads.
+fn nodes_read(state: &State, request: &ReadRequest) -> u32 {
+    let children = |path| {
+        let caller = Caller { identities: &[Identity::superuser()], session: None };
+        stat_of(state, path, &caller).map_or(0, |stat| stat.num_children.unsigned_abs()).max(1)
+    };
+    match request {
+        ReadRequest::List { path, limit: 0, .. } | ReadRequest::ListExcept { path, .. } => children(path),
+        ReadRequest::List { path, limit, .. } => children(path).min(*limit),
+        ReadRequest::Multi(parts) => {
+            let mut total = 0;
+            // Stop early, because the caller cannot afford a long computation.
+            for part in parts {
+                total += nodes_read(state, part).min(LARGE_CHILDREN);
+                if total >= LARGE_CHILDREN {
+                    break;
+                }
+            }
+            total
+        }
+        _ => 1,
     }
 }
 
