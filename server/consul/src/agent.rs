@@ -222,6 +222,8 @@ pub fn datacenters(call: &Call<'_>) -> Response {
 const LEADER_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long a member that still serves waits for a leader that it may name. It exceeds the timeout of the proxy's check.
 const LEADER_WAIT: Duration = Duration::from_millis(1500);
+/// How long a stale member waits to recover. Three of the proxy's checks then span an outage of 2 s.
+const STALE_WAIT: Duration = Duration::from_millis(600);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
@@ -241,13 +243,13 @@ pub async fn leader(call: &Call<'_>) -> Response {
     Json(shown.unwrap_or_default()).into_response()
 }
 
-/// Waits until this member has a leader and recent data. Returns `None` once the member is stale.
+/// Waits until this member has a leader and recent data. Returns `None` if the member stays stale.
 ///
 /// An election or a pause usually ends soon. A check that failed at once would make the proxy drop a member that still
 /// commits, long before safety requires it.
 async fn confirmed_leader(call: &Call<'_>) -> Option<MemberId> {
     let availability = call.coordinator().availability();
-    while availability.ensure_serving().await.is_ok() {
+    while timeout(STALE_WAIT, availability.until_current()).await.is_ok() {
         let is_recent = availability.data_age().is_some_and(|age| age < LEADER_AGE_MAX);
         let leader = call.components.backend.admin.membership.leader();
         if is_recent && leader.is_some() {
