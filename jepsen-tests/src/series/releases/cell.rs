@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use futures_util::future::{join_all, try_join_all};
 use quorate::{Client, SessionState};
+use quorate_coordination::serving::QUORUM_SILENCE_MAX;
 use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,6 +29,10 @@ const NARROW_BITS_PER_SECOND: u64 = 2_000_000;
 const WARM_UP: Duration = Duration::from_secs(10);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION_TIMEOUT_LONG: Duration = Duration::from_secs(40);
+/// A build may be without commits, or ready while cut off, for this much longer than the best release.
+const TOLERANCE: Duration = Duration::from_secs(3);
+/// Earlier releases do not serve while all members are starved, so their costs are not those of the fault.
+const FIRST_VERSION_FOR_STARVATION: u32 = 8;
 const JOINING_MEMBER: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -113,6 +118,32 @@ impl Cell {
             && (is_usual || self.fault == Fault::CutOff)
     }
 
+    /// Returns whether a build's costs are a standard for the others.
+    pub fn can_compare_with(self, build: Build) -> bool {
+        match build {
+            Build::Released(release) if self.condition == Condition::StarvedAll => {
+                release.cluster_version >= FIRST_VERSION_FOR_STARVATION
+            }
+            _ => true,
+        }
+    }
+
+    pub fn is_worse(self, own: &Costs, other: &Costs) -> bool {
+        // Only gaps beyond the write timeout count, so under starvation one more gap makes that much difference.
+        let commits_tolerance = match self.condition {
+            Condition::StarvedAll => TOLERANCE + self.write_timeout(),
+            _ => TOLERANCE,
+        };
+        // A starved member keeps its clients for as long as its pauses can explain the quorum's silence.
+        let readiness_tolerance = match self.condition {
+            Condition::StarvedVictim => QUORUM_SILENCE_MAX,
+            _ => TOLERANCE,
+        };
+        own.sessions_lost > other.sessions_lost
+            || own.without_commits > other.without_commits + commits_tolerance.as_secs_f64()
+            || own.ready_while_cut_off > other.ready_while_cut_off + readiness_tolerance.as_secs_f64()
+    }
+
     pub async fn run(self, build: Build) -> Result<Costs, Failure> {
         let mut options =
             Options::members(self.voters).build(build).with_fault_injection().flag("--checkpoint-seconds", 1);
@@ -136,7 +167,11 @@ impl Cell {
         let leader = cluster.leader().await?;
         let is_victim = |id: &u64| (*id == leader) == (self.victim == Victim::Leader);
         let victim = cluster.running().into_iter().find(is_victim).expect("two members run");
-        let clients = try_join_all((0..6).map(|_| connect())).await?;
+        let mut clients = try_join_all((0..6).map(|_| connect())).await?;
+        // Resuming a session is a write, which then takes most of its timeout. Whether a client must try is chance.
+        if self.condition == Condition::StarvedAll {
+            clients.retain(|client| client.member_id().0 != victim);
+        }
         if self.activity == Activity::Join {
             cluster.add_slot(JOINING_MEMBER, true)?;
             cluster.install(JOINING_MEMBER, build);

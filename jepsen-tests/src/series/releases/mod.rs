@@ -17,8 +17,6 @@ use crate::parallel::{self, side_by_side};
 use crate::run_local;
 use crate::scenarios::Failure;
 
-/// A build may be without commits, or ready while cut off, for this many seconds more than the best release.
-const BOUND: f64 = 3.0;
 /// A cell counts as worse only if it looks so this many times in a row.
 const ATTEMPTS: usize = 2;
 
@@ -92,12 +90,8 @@ fn passes(cell: Cell, builds: &[Build]) -> bool {
                 return false;
             }
         };
-        let own = &costs[0];
-        let is_worse = costs.iter().any(|other| {
-            own.sessions_lost > other.sessions_lost
-                || own.without_commits > other.without_commits + BOUND
-                || own.ready_while_cut_off > other.ready_while_cut_off + BOUND
-        });
+        let mut standards = builds.iter().zip(&costs).filter(|(build, _)| cell.can_compare_with(**build));
+        let is_worse = standards.any(|(_, other)| cell.is_worse(&costs[0], other));
         let columns = Vec::from_iter(costs.iter().map(Costs::to_string));
         println!("{cell}: {}{}", columns.join(" | "), if is_worse { "  WORSE" } else { "" });
         !is_worse
