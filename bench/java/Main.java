@@ -1,7 +1,6 @@
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Scanner;
-import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -9,10 +8,8 @@ import java.util.stream.IntStream;
 
 /** The benchmark's client for the Java library and Curator. ../runner/client.py describes its commands. */
 public final class Main {
-  /** No earlier client has created nodes with this prefix. */
-  private static final String PREFIX = "/java-" + UUID.randomUUID().toString().substring(0, 8) + "-";
   /** Each caller has its own node. */
-  private static final List<String> PATHS = IntStream.range(0, 256).mapToObj(number -> PREFIX + number).toList();
+  private static final List<String> PATHS = IntStream.range(0, 256).mapToObj(number -> "/java-" + number).toList();
   private static final ExecutorService THREADS = Executors.newFixedThreadPool(PATHS.size());
 
   private interface Operation {

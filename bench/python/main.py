@@ -3,7 +3,6 @@
 import json
 import sys
 import time
-import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -13,8 +12,8 @@ from kazoo.client import KazooClient  # type: ignore[import, unused-ignore]
 import quorate
 
 VALUE = bytes(100)
-# Each caller has its own node, which no earlier client has created.
-PATHS = [f"/python-{uuid.uuid4().hex[:8]}-{number}" for number in range(32)]
+# Each caller has its own node.
+PATHS = [f"/python-{number}" for number in range(32)]
 
 
 class QuorateTarget:

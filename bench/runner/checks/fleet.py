@@ -2,6 +2,8 @@
 
 import argparse
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from .. import programs
@@ -23,7 +25,11 @@ def check(run: Run, options: argparse.Namespace) -> None:
     if options.instances < least:
         raise BenchmarkError(f"--instances must be at least {least}, so that each service and client has one")
     fleet = Fleet(options.instances, options.clients, subscriptions=3, observers=options.observers)
-    save_json(options.output, fleet.measure(run))
+    with fleet.empty_cluster() as client:
+        costs = fleet.register(run, client)
+        failover = fleet.kill_leader(run, client)
+    run.log(f"  {describe(failover)}")
+    save_json(options.output, costs | failover)
 
 
 @dataclass(frozen=True)
@@ -35,7 +41,9 @@ class Fleet:
     # If there are observers, they serve all clients.
     observers: int = 0
 
-    def measure(self, run: Run) -> Figures:
+    @contextmanager
+    def empty_cluster(self) -> Iterator[Client]:
+        """Starts a cluster with the observers and a full change log, and the program that will hold the fleet."""
         with Cluster(Quorate()) as cluster, Client(programs.go(), cluster) as client:
             for _ in range(self.observers):
                 observer = cluster.add()
@@ -43,13 +51,11 @@ class Fleet:
                 client.call("add-observer", observer.id, observer.address("peer"), observer.address())
             cluster.leader()
             client.call("age", 0, 0, "false")
-            figures = self._measure_costs(run, cluster, client)
-            run.log(f"  {describe(figures)}")
-            failover = self._kill_leader(run, cluster, client)
-            run.log(f"  {describe(failover)}")
-        return figures | failover
+            yield client
 
-    def _measure_costs(self, run: Run, cluster: Cluster, client: Client) -> Figures:
+    def register(self, run: Run, client: Client) -> Figures:
+        """Registers the fleet, and returns its cost at rest and in a deploy."""
+        cluster = client.cluster
         seconds = run.seconds(PHASE_SECONDS)
         (empty_cores,) = cores_used([cluster], seconds)
         empty_mib = sum(cluster.memory_mib("RssAnon"))
@@ -65,7 +71,7 @@ class Fleet:
 
         replacements = min(round(REPLACEMENTS_PER_SECOND * seconds), run.count(self.instances))
         deploy = client.measure("fleet-deploy", replacements, REPLACEMENTS_PER_SECOND)
-        return {
+        costs: Figures = {
             "empty_cores": empty_cores,
             "idle_cores": idle_cores,
             "added_mib": added_mib,
@@ -73,12 +79,16 @@ class Fleet:
             "registration_p99_ms": deploy["p99_ms"],
             "elections": client.call("status", cluster.leader().address())["term"] - first_term,
         }
-
-    def _kill_leader(self, run: Run, cluster: Cluster, client: Client) -> Figures:
-        client.call("note-sessions")
+        run.log(f"  {describe(costs)}")
         # The library hides an expiry by registering again.
         if expired := sum(member.metrics()["quorate_sessions_expired_total"] for member in cluster.members):
-            raise BenchmarkError(f"{expired:.0f} sessions had expired before the leader was killed")
+            raise BenchmarkError(f"{expired:.0f} sessions have expired although no member has failed")
+        return costs
+
+    def kill_leader(self, run: Run, client: Client) -> Figures:
+        """Fails unless every instance keeps its session."""
+        cluster = client.cluster
+        client.call("note-sessions")
         process = cluster.kill(cluster.leader())
         killed = time.monotonic()
         client.call("await-write", cluster.live_members()[0].address())

@@ -1,7 +1,7 @@
-"""The cost of many registered instances, which the check `fleet` measures."""
+"""The cost of many registered instances, as in the check `fleet`."""
 
 from ..checks.fleet import Fleet
-from ..run import Run
+from ..run import Figures, Run
 from ..tables import COSTS, Row, Table
 
 FLEETS = {
@@ -13,10 +13,14 @@ ROWS = [
     Row("Cores used while the clients are idle", "fleets", "idle_cores"),
     Row("Cores used while 20 instances are replaced each second", "fleets", "deploy_cores"),
     Row("Memory that the fleet adds", "fleets", "added_mib", "MiB"),
-    Row("Time until a new client can write after the leader is killed", "fleets", "outage_seconds", "s"),
 ]
 TABLE = Table("fleets", COSTS, tuple(FLEETS), ROWS)
 
 
 def measure(run: Run) -> None:
-    run.step("fleets", lambda: {column: fleet.measure(run) for column, fleet in FLEETS.items()})
+    run.step("fleets", lambda: {column: costs(run, fleet) for column, fleet in FLEETS.items()})
+
+
+def costs(run: Run, fleet: Fleet) -> Figures:
+    with fleet.empty_cluster() as client:
+        return fleet.register(run, client)

@@ -46,25 +46,26 @@ def measure(run: Run) -> None:
     with warm_clusters(run, all_systems()) as clusters:
         named = dict(zip(NAMES, clusters))
         for language in LANGUAGES:
-            workloads = {
-                "writes": ("set", language.callers),
-                "reads": ("get", language.callers),
-                "single writes": ("set", 1),
-            }
-            for name, (operation, callers) in workloads.items():
-                run.step(f"{language.name} {name}", partial(compare, run, named, language, operation, callers))
+            measure_language(run, language, named[Quorate.name], named[language.peer])
 
 
-def compare(run: Run, clusters: dict[str, Cluster], language: Language, operation: str, callers: int) -> Columns:
-    program = language.program()
-    with Client(program, clusters[Quorate.name]) as ours, Client(program, clusters[language.peer]) as theirs:
-        clients = dict(zip(COLUMNS, (ours, theirs)))
-        for client in clients.values():
-            client.call("populate")
-            warm_up(run, client, operation, callers, is_java=language.name == "Java")
+def measure_language(run: Run, language: Language, quorate: Cluster, peer: Cluster) -> None:
+    # All workloads share the clients, because single writes alone would take minutes to warm a JVM up.
+    with Client(language.program(), quorate) as ours, Client(language.program(), peer) as theirs:
+        ours.call("populate")
+        theirs.call("populate")
+        workload = partial(compare, run, language, dict(zip(COLUMNS, (ours, theirs))))
+        run.step(f"{language.name} writes", partial(workload, "set", language.callers))
+        run.step(f"{language.name} reads", partial(workload, "get", language.callers))
+        run.step(f"{language.name} single writes", partial(workload, "set", 1))
 
-        def one_round(column: str) -> Figures:
-            settle(run.seconds(SETTLE_SECONDS))
-            return clients[column].repeat(operation, callers, run.seconds(ROUND_SECONDS))
 
-        return run.alternate(list(COLUMNS), one_round)
+def compare(run: Run, language: Language, clients: dict[str, Client], operation: str, callers: int) -> Columns:
+    for client in clients.values():
+        warm_up(run, client, operation, callers, is_java=language.name == "Java")
+
+    def one_round(column: str) -> Figures:
+        settle(run.seconds(SETTLE_SECONDS))
+        return clients[column].repeat(operation, callers, run.seconds(ROUND_SECONDS))
+
+    return run.alternate(list(COLUMNS), one_round)

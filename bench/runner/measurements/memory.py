@@ -21,9 +21,9 @@ INSTANCES_PER_SERVICE = 20
 
 ROWS = [
     Row("Memory for a node with a value of 100 bytes, on every member", "large tree", "bytes_each", "bytes"),
-    Row("Memory for an idle session with its connection, of 1,000", "sessions", "kib_each", "KiB"),
-    Row("Memory for a watch in a session, of 100,000", "watches", "bytes_each", "bytes"),
-    Row("Memory for a watch stream without a session, of 1,000", "streams", "kib_each", "KiB"),
+    Row("Memory for each of 1,000 idle sessions, with its connection", "sessions", "kib_each", "KiB"),
+    Row("Memory for each of 100,000 watches in sessions", "watches", "bytes_each", "bytes"),
+    Row("Memory for each of 1,000 watch streams without a session", "streams", "kib_each", "KiB"),
     Row("Memory for an Envoy that follows 1,000 services of 20 instances", "envoys", "kib_each", "KiB"),
     Row("CPU time to send such an Envoy its first configuration", "envoys", "opening_cpu_ms", "ms"),
 ]
