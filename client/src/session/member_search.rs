@@ -70,7 +70,7 @@ impl MemberSearch {
         }
         // A session that only renewals keep alive gets no events, so as a waiter it would block its lock for good.
         let overdue_for = heartbeats.acknowledgement_overdue_at().map(|at| at.elapsed()).unwrap_or_default();
-        if overdue_for >= heartbeats.session_timeout() / 2 {
+        if overdue_for >= heartbeats.session_timeout() {
             return true;
         }
         // If the other member is slow too, the session could expire while it attaches there.

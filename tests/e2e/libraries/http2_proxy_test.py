@@ -11,7 +11,7 @@ from support.proxy import Proxy
 
 from .driver import Driver
 
-ROUND_TRIP = 0.2
+ROUND_TRIP = 0.3
 TTL = 5
 
 
