@@ -151,8 +151,9 @@ impl Cell {
         let mut cluster = Cluster::start(options.flag("--checkpoint-log-mb", 1)).await?;
         let endpoints = cluster.endpoints();
         let ttl = if self.condition == Condition::LongTtl { SESSION_TIMEOUT_LONG } else { SESSION_TIMEOUT };
-        let connect = || Client::builder().endpoints(endpoints.clone()).session_timeout(ttl).connect();
-        let writer = connect().await?;
+        let connect =
+            |seeds: &[String]| Client::builder().endpoints(seeds.to_vec()).session_timeout(ttl).connect();
+        let writer = connect(&endpoints).await?;
         for number in 0..MEGABYTES {
             writer.create(&format!("/{number}"), vec![0; 1_000_000]).await?;
         }
@@ -167,11 +168,12 @@ impl Cell {
         let leader = cluster.leader().await?;
         let is_victim = |id: &u64| (*id == leader) == (self.victim == Victim::Leader);
         let victim = cluster.running().into_iter().find(is_victim).expect("two members run");
-        let mut clients = try_join_all((0..6).map(|_| connect())).await?;
-        // Resuming a session is a write, which then takes most of its timeout. Whether a client must try is chance.
+        let mut seeds = endpoints.clone();
+        // The victim's clients would need a write to resume their sessions, which then succeeds only by chance.
         if self.condition == Condition::StarvedAll {
-            clients.retain(|client| client.member_id().0 != victim);
+            seeds.remove(victim as usize - 1);
         }
+        let clients = try_join_all((0..6).map(|_| connect(&seeds))).await?;
         if self.activity == Activity::Join {
             cluster.add_slot(JOINING_MEMBER, true)?;
             cluster.install(JOINING_MEMBER, build);
