@@ -5,7 +5,7 @@
 //!   member.
 //! - [`MemoryCheckpoints`] replaces the sled database that holds the checkpoint of the state machine.
 //!
-//! Only tests and the benchmark depend on this crate. If it were a Cargo feature of `quorate-storage`
+//! Only tests depend on this crate. If it were a Cargo feature of `quorate-storage`
 //! instead, `cargo build` and `cargo test` would enable different features, and the server would be compiled
 //! twice.
 

@@ -1,4 +1,4 @@
-//! Starts real servers for the server's tests, the fault harness and the benchmark.
+//! Starts real servers for the server's tests and the fault harness.
 //!
 //! - [`ports`] reserves ports against all other suites on the machine.
 //! - [`Process`] never outlives the test, and [`Cleanup`] removes what a test leaves behind.
