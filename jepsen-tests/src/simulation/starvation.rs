@@ -92,10 +92,11 @@ pub async fn check_ceiling(chaos: &mut Chaos) -> Result<(), String> {
     sleep(2 * (pause + burst) + chaos.pause(0, 10_000)).await;
     let node = chaos.hosts[victim].node;
     chaos.isolate(node);
-    // A paused member can notice only once it runs again. It then gives one more round its time.
+    // A paused member reads the quorum's last response one pause late, and notices the silence only once it runs again.
+    // It then gives one more round its time, in which it can pause a third time.
     let usual_pause = Duration::from_millis(if chaos.hosts[victim].is_starved() { PAUSES_MS.end } else { 0 });
     let own_pause = if paused == victim { pause } else { usual_pause };
-    let ceiling = QUORUM_SILENCE_MAX + 2 * own_pause + Duration::from_secs(1);
+    let ceiling = QUORUM_SILENCE_MAX + 3 * own_pause + Duration::from_secs(1);
     sleep(ceiling).await;
     let serving = chaos.hosts[victim].coordinator().map(|member| member.availability().serving());
     if serving == Some(Serving::Current) {
