@@ -289,8 +289,6 @@ pub async fn blocking_io<T: Send + 'static>(io: impl FnOnce() -> T + Send + 'sta
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use super::*;
 
     #[test]
@@ -311,25 +309,24 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_short_computations_starts_few_threads() {
-        let started = Arc::new(AtomicUsize::new(0));
-        let counter = started.clone();
-        let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(1).on_thread_start(move || {
-            counter.fetch_add(1, Ordering::Relaxed);
-            // As on a busy host, a new thread does not run at once.
-            std::thread::sleep(Duration::from_millis(20));
-        });
-        let runtime = builder.build().expect("a runtime");
-        let flood = runtime.spawn(async {
-            for _ in 0..1000 {
-                long_work(|| ()).await;
-                tokio::task::yield_now().await;
+    fn short_computations_do_not_queue_jobs_faster_than_the_blocking_threads_take_them() {
+        const COMPUTATIONS: usize = 1000;
+        let runtime = Builder::new_multi_thread().worker_threads(1).max_blocking_threads(1).build();
+        let runtime = runtime.expect("a runtime");
+        let (resume, is_resumed) = std::sync::mpsc::channel::<()>();
+        let _stalled = runtime.spawn_blocking(move || is_resumed.recv());
+        let (finished, results) = std::sync::mpsc::channel();
+        let flood = runtime.spawn(async move {
+            for _ in 0..COMPUTATIONS {
+                long_work(|| finished.send(())).await.expect("the test is waiting");
             }
         });
+        let next_result = || results.recv_timeout(Duration::from_millis(100)).ok();
+        let during_stall = std::iter::from_fn(next_result).count();
+        assert!(during_stall <= cores().max(2), "{during_stall} computations have queued a job");
+        drop(resume);
         runtime.block_on(flood).expect("the flood ends");
-        let started = started.load(Ordering::Relaxed);
-        assert!(started <= 50 + 4 * cores(), "{started} threads have started");
+        assert_eq!(during_stall + results.iter().count(), COMPUTATIONS);
     }
 
     #[tokio::test]
