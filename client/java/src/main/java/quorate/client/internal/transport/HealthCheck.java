@@ -9,7 +9,7 @@ import quorate.client.QuorateException.Kind;
 import quorate.client.internal.concurrent.Loop;
 import quorate.client.internal.concurrent.Waits;
 
-/** Distinguishes a slow member from a dead one, by the bytes that arrive. It probes on request, and runs on the loop. */
+/** Distinguishes a slow member from a dead one by the bytes that arrive. It probes on request, and runs on the loop. */
 final class HealthCheck {
   /**
    * How often the received bytes are sampled. Counting samples instead of reading the clock keeps a pause of this
