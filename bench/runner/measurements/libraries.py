@@ -26,8 +26,8 @@ class Language:
     def rows(self) -> list[Row]:
         name = self.name
         return [
-            Row(f"{name}: writes per second, {self.callers} at a time", f"{name} writes", "rate"),
-            Row(f"{name}: linearizable reads per second, {self.callers} at a time", f"{name} reads", "rate"),
+            Row(f"{name}: writes per second, {self.callers} in flight", f"{name} writes", "rate"),
+            Row(f"{name}: linearizable reads per second, {self.callers} in flight", f"{name} reads", "rate"),
             Row(f"{name}: writes per second, one at a time", f"{name} single writes", "rate"),
             Row(f"{name}: the client's CPU time for such a write", f"{name} single writes", "client_cpu_us", "µs"),
         ]

@@ -26,12 +26,12 @@ QUIET_SECONDS = 10
 IDLE_SECONDS = 20
 
 FAILOVER = Row("Time without writes after the leader is killed", "failover", "median_ms", "ms")
-MEMORY = Row("Memory of a server that stores a million nodes", "large tree", "memory_mib", "MiB")
-IDLE_CPU = Row("CPU time per second of three idle servers", "idle", "cpu_ms", "ms")
+MEMORY = Row("Memory of a server that stores a million values", "large tree", "memory_mib", "MiB")
+IDLE_CPU = Row("CPU time that three idle servers use in each second, in total", "idle", "cpu_ms", "ms")
 ROWS = [
     FAILOVER,
     Row("Longest such time in five kills", "failover", "longest_ms", "ms"),
-    Row("Time until a restarted follower with a million nodes is current", "large tree", "restart_seconds", "s"),
+    Row("Time until a restarted follower with a million values is current", "large tree", "restart_seconds", "s"),
     MEMORY,
     Row("Memory of an idle, empty server", "idle", "memory_mib", "MiB"),
     IDLE_CPU,

@@ -48,9 +48,9 @@ WORKLOADS = {
     "watchers": Workload("notify", sessions=1, callers=1, watchers=1000),
 }
 
-WRITES = Row("Writes per second, 256 at a time", "writes", "rate")
+WRITES = Row("Writes per second, 256 in flight", "writes", "rate")
 SINGLE_WRITES = Row("Writes per second, one at a time", "single writes", "rate")
-READS = Row("Linearizable reads per second, 256 at a time", "reads", "rate")
+READS = Row("Linearizable reads per second, 256 in flight", "reads", "rate")
 ROWS = [
     WRITES,
     Row("Write latency under that load, 99th percentile", "writes", "p99_ms", "ms"),
@@ -58,7 +58,7 @@ ROWS = [
     Row("Writes per second, one at a time, through a follower", "single writes at a follower", "rate"),
     READS,
     Row("Read latency under that load, 99th percentile", "reads", "p99_ms", "ms"),
-    Row("Requests per second, nine local reads to one write, 256 at a time", "mix", "rate"),
+    Row("Requests per second, nine local reads to one write, 256 in flight", "mix", "rate"),
     Row("Hand-overs per second of a lock for which 16 clients contend", "lock", "rate"),
     Row("Time from a write until the last of 1,000 watchers is notified", "watchers", "p50_ms", "ms"),
 ]
