@@ -32,7 +32,9 @@ impl Keeper {
             if !self.owns(&node) {
                 return Err(deleted(&node));
             }
-            self.post(Notice { error: self.denial(&contender), ..Notice::default() });
+            // This notice grants the lock. Later ones warn of a withdrawn right.
+            let error = self.denial(&contender);
+            self.post(Notice { state: ClaimState::Held, error, ..Notice::default() });
             self.wait(changed, None).await;
         }
         Ok(())
