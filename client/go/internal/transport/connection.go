@@ -255,7 +255,8 @@ func (c *Connection) Seek(ctx context.Context, current *Channel, verify Verifier
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(current.inUse, cancel)()
-	found := c.dialer.search(ctx, current.endpoint, verify, func(failed *Channel, _ error) { failed.Close() })
+	leaving := departure{endpoint: current.endpoint, isStuck: true}
+	found := c.dialer.search(ctx, leaving, verify, func(failed *Channel, _ error) { failed.Close() })
 	if found == nil {
 		return false
 	}

@@ -25,8 +25,7 @@ const (
 	streamWindowBytes = 8 << 20
 	// memberConnectTimeout covers a name lookup, the handshakes and the first health check.
 	memberConnectTimeout = time.Minute
-	// quickAttempts start without a long wait, to find a live member behind a proxy before the session lapses. If all
-	// are slow, the cause is more likely an overload, to which further attempts would add.
+	// quickAttempts start without a long wait, to get past a stuck member behind a proxy before the session lapses.
 	quickAttempts = 6
 	// quickAttemptsPerTimeout is how many of them start within one HealthTimeout.
 	quickAttemptsPerTimeout = 4
@@ -61,18 +60,25 @@ func newMemberDialer(config Options, login *login, faults *failure.Log) (*member
 	return d, trial.Close()
 }
 
+// departure describes the member that a client leaves. It is zero before the first connection.
+type departure struct {
+	endpoint string
+	// isStuck is set if the member keeps its connections open without serving them, as a frozen one does.
+	isStuck bool
+}
+
 // search returns the first new channel that is healthy and passes verify, which may be nil. It returns nil if ctx ends
 // first. Each channel that fails goes to onFailure, which must see that it is closed.
 //
 // A slow attempt continues beside the next, because all may be slow, as with a slow name server. A single endpoint is
 // dialled repeatedly, because it may be a proxy that leads to any member.
 func (d *memberDialer) search(
-	ctx context.Context, leaving string, verify Verifier, onFailure func(*Channel, error),
+	ctx context.Context, leaving departure, verify Verifier, onFailure func(*Channel, error),
 ) *Channel {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan attempt)
-	order := d.shuffledEndpoints(leaving)
+	order := d.shuffledEndpoints(leaving.endpoint)
 	pending := 0
 	var delays async.Backoff
 	due := time.After(0)
@@ -84,7 +90,7 @@ func (d *memberDialer) search(
 			if ctx.Err() != nil {
 				return nil
 			}
-			due = time.After(d.delayAfter(started))
+			due = time.After(d.delayAfter(started, leaving))
 			if pending > 0 {
 				d.faults.Report("trying another connection", order[(started-1)%len(order)]+" has not responded")
 			}
@@ -130,8 +136,11 @@ func (d *memberDialer) shuffledEndpoints(leaving string) []string {
 }
 
 // delayAfter returns how long an attempt runs before the next starts beside it.
-func (d *memberDialer) delayAfter(earlierAttempts int) time.Duration {
-	if earlierAttempts < quickAttempts {
+//
+// Only a single endpoint leads back to the member that the client is leaving. Any other slow attempt is more likely due
+// to an overload, as when all clients of a dead member arrive together, and quick attempts would make that last.
+func (d *memberDialer) delayAfter(earlierAttempts int, leaving departure) time.Duration {
+	if leaving.isStuck && len(d.config.Addresses) == 1 && earlierAttempts < quickAttempts {
 		return d.config.HealthTimeout / quickAttemptsPerTimeout
 	}
 	return d.config.HealthTimeout

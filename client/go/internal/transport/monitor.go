@@ -46,7 +46,7 @@ type monitor struct {
 // run replaces failed channels until ctx ends, and then closes the last one.
 func (m *monitor) run(ctx context.Context) {
 	defer m.install(nil, failure.ErrClosed)
-	for current := m.find(ctx, ""); current != nil; {
+	for current := m.find(ctx, departure{}); current != nil; {
 		successor, err := m.use(ctx, current)
 		if successor == nil && ctx.Err() != nil {
 			return
@@ -54,14 +54,14 @@ func (m *monitor) run(ctx context.Context) {
 		m.faults.Report("replacing the connection to "+current.endpoint, err)
 		if successor == nil {
 			m.install(nil, current.describe(err))
-			successor = m.find(ctx, current.endpoint)
+			successor = m.find(ctx, departure{endpoint: current.endpoint, isStuck: err == errUnresponsive})
 		}
 		current = successor
 	}
 }
 
-func (m *monitor) find(ctx context.Context, failed string) *Channel {
-	return m.dialer.search(ctx, failed, nil, func(channel *Channel, err error) {
+func (m *monitor) find(ctx context.Context, leaving departure) *Channel {
+	return m.dialer.search(ctx, leaving, nil, func(channel *Channel, err error) {
 		m.install(channel, channel.describe(err))
 		m.faults.Report("cannot use "+channel.endpoint, err)
 	})
