@@ -175,3 +175,24 @@ func TestFirstCallFindsAnInstanceThatHasJustRegistered(t *testing.T) {
 	f.is(err, nil)
 	f.equal(id, "a")
 }
+
+func TestNewChannelsShareTheTableOfOneInUse(t *testing.T) {
+	f := setUp(t)
+	f.startBackend("a")
+	received := &inbound{}
+	caller := f.connect(quorate.Config{
+		Endpoints: []string{setting("TEST_MEMBERS")}, DialOptions: []grpc.DialOption{grpc.WithStatsHandler(received)},
+	})
+	f.equal(must(identify(f.ctx, f.dial(caller, "web"), "")), "a")
+	const channels = 5
+	for range channels {
+		conn := f.dial(caller, "web")
+		// This round trip gives the channel the time to fetch a table of its own.
+		must(caller.Get(f.ctx, "/"))
+		f.equal(must(identify(f.ctx, conn, "")), "a")
+	}
+	// The first channel may have fetched a standby table before the one that it uses.
+	if fetched := received.tables.Load(); fetched > 2 {
+		t.Errorf("%d further channels have raised the number of tables to %d", channels, fetched)
+	}
+}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"quorate.invalid/quorate"
 	pb "quorate.invalid/quorate/quoratepb"
 )
@@ -167,4 +169,28 @@ func TestClosingAReplacedInstanceSparesItsSuccessor(t *testing.T) {
 	f.is(context.Cause(successor.Context()), nil)
 	f.deregister("a")
 	f.endsWith(successor.Context(), quorate.ErrRemoved)
+}
+
+func TestHealthReportPassesASlowLoadReport(t *testing.T) {
+	f := setUp(t)
+	isHeld, proceed := make(chan struct{}), make(chan struct{})
+	holdLoad := func(
+		ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
+		options ...grpc.CallOption,
+	) error {
+		if report, ok := request.(*pb.ReportRequest); ok && report.Reports[0].Load != nil {
+			close(isHeld)
+			<-proceed
+		}
+		return invoke(ctx, method, request, reply, conn, options...)
+	}
+	registration := f.register(f.connect(quorate.Config{
+		Endpoints: []string{setting("TEST_MEMBERS")}, DialOptions: []grpc.DialOption{grpc.WithUnaryInterceptor(holdLoad)},
+	}), "a")
+	load := inBackground(func() error { return registration.ReportLoad(f.ctx, 500) })
+	receive(f, isHeld)
+	err := registration.ReportHealth(f.ctx, quorate.Critical, "the disk is full")
+	close(proceed)
+	f.is(err, nil)
+	f.is(receive(f, load), nil)
 }
