@@ -1,4 +1,4 @@
-"""The libraries share locks and shards with those of release 0.7.0, which use no session, and of 0.8.0, which poll.
+"""The libraries share locks and shards with those of 0.7.0, which use no session, of 0.8.0, which poll, and of 0.9.0.
 
 A driver that is named after a release has its program and its library. A `rebuilt` one is 0.8.0's program with this library.
 """
@@ -22,13 +22,14 @@ from .driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusi
 
 RELEASED = [f"{language}-{release}" for language in LANGUAGES for release in ("0.7.0", "0.8.0")]
 REBUILT = [f"{language}-rebuilt" for language in LANGUAGES]
-DRIVERS = RELEASED + REBUILT
+LATEST = [f"{language}-0.9.0" for language in LANGUAGES]
+DRIVERS = RELEASED + LATEST + REBUILT
 
 
 @pytest.fixture
-def released(released):
-    """The programs of 0.8.0, the last release whose cluster version is too old for these libraries."""
-    return released.parent / builds.release_commit("0.8.0")
+def old_server(released):
+    """The server of 0.8.0, the last release whose cluster version is too old for these libraries."""
+    return released.parent / builds.release_commit("0.8.0") / "quorated"
 
 
 @pytest.fixture
@@ -86,13 +87,12 @@ def calling(drivers, holders):
         list(callers)
 
 
-def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, released):
-    cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
-    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in RELEASED]
+def upgrade_and_roll_back(cluster, drivers, earlier_server):
+    """Restarts all members with this build, the earlier one, and this one again, while the drivers work."""
     workload.hold_and_wait(cluster, drivers)
     held = [driver.held() for driver in drivers]
     with workload.writing(drivers), calling(drivers, workload.settle(cluster, drivers)):
-        for program in os.environ["QUORATED"], released / "quorated", os.environ["QUORATED"]:
+        for program in os.environ["QUORATED"], earlier_server, os.environ["QUORATED"]:
             for index in range(3):
                 cluster.kill(index, signal.SIGTERM)
                 cluster.restart(index, program)
@@ -102,6 +102,21 @@ def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, releas
         cluster.cli.run("cluster", "upgrade")
     for driver in drivers:
         driver("fenced", f"/locks/{driver}", f"/alive-{driver}", "still")
+
+
+def test_a_rolling_upgrade_from_the_last_release_and_back_loses_no_write_lock_or_call(stack, released):
+    cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
+    cluster.cli.run("cluster", "upgrade")
+    names = [name for name in DRIVERS if not name.endswith("0.7.0")]
+    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in names]
+    upgrade_and_roll_back(cluster, drivers, released / "quorated")
+    assert_exclusive(drivers)
+
+
+def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, old_server):
+    cluster = stack.enter_context(Cluster(3, program=old_server))
+    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in RELEASED]
+    upgrade_and_roll_back(cluster, drivers, old_server)
 
     successors = [stack.enter_context(Driver(name, cluster.endpoints)) for name in REBUILT]
     for driver in successors:
@@ -114,8 +129,8 @@ def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, releas
 
 
 @pytest.mark.parametrize("name", REBUILT)
-def test_the_library_names_the_remedy_until_the_cluster_version_is_raised(stack, released, name):
-    cluster = stack.enter_context(Cluster(1, program=released / "quorated"))
+def test_the_library_names_the_remedy_until_the_cluster_version_is_raised(stack, old_server, name):
+    cluster = stack.enter_context(Cluster(1, program=old_server))
     cluster.cli.run("cluster", "upgrade")
     for _ in "the old member", "the new member":
         command = [programs.driver(name), cluster.endpoints[0], name, "10000"]

@@ -25,7 +25,8 @@ def driver(name: str) -> Path:
             return builds.python_program(HERE.parent / "recovery/kazoo_driver.py")
         case [language, generation]:
             version = "0.8.0" if generation == "rebuilt" else generation
-            sources = "compat-tests/libraries"
+            # The drivers had another directory before 0.9.0.
+            sources = "compat-tests/libraries" if version in ("0.7.0", "0.8.0") else "tests/e2e/libraries"
             old = builds.released_sources(builds.release_commit(version), *LIBRARY_PATHS, sources)
             return build(language, old / sources, libraries() if generation == "rebuilt" else old)
         case _:

@@ -174,6 +174,18 @@ def test_a_slow_listing_admits_no_log_of_a_rolled_back_cluster(bucket, stack, wo
 
 
 @pytest.mark.usefixtures("faulty_store")
+@pytest.mark.parametrize(("options", "exit_code"), [(["--once"], 1), ([], 0)], ids=["single", "continuous"])
+def test_only_a_single_backup_fails_if_it_is_stopped_before_it_stores(cli, stack, work, options, exit_code):
+    location = "s3://backups/list-slow"
+    back_up(cli, location)
+    (work / "list-slow").touch()
+    job = spawn(stack, [*cli.command, "backup", "run", "--to", location, *options], work / "backup.log")
+    eventually((work / "waiting").exists)
+    job.terminate()
+    assert job.wait(TIMEOUT) == exit_code
+
+
+@pytest.mark.usefixtures("faulty_store")
 def test_a_killed_job_leaves_nothing_in_the_temporary_directory(cli, stack, work, monkeypatch):
     temporary, fault = work / "temporary", "post-qsnap-slow"
     temporary.mkdir()

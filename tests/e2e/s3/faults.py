@@ -1,7 +1,7 @@
 """An HTTP proxy that makes an S3 server on loopback misbehave. A word in the key or prefix selects the fault.
 
 While the working directory has a file named like a prefix KIND-FAULT, the requests of that kind below the prefix are
-slow, denied or failing. A slow request waits until the file is gone.
+slow, denied or failing. A slow request creates the file `waiting`, and waits until the first one is gone.
 
 usage: faults.py PORT SERVER_PORT
 """
@@ -30,6 +30,7 @@ class FaultyStore(BaseHTTPRequestHandler):
         while switch and Path(switch[0]).exists():
             if switch[1] != "slow":
                 return (403, "AccessDenied") if switch[1] == "denied" else (500, "InternalError")
+            Path("waiting").touch()
             time.sleep(0.1)
         if Path("expired").exists():
             return 400, "ExpiredToken"
