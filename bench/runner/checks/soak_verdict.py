@@ -48,7 +48,8 @@ def find_trends(samples: list[Sample]) -> list[Trend]:
         lines = list(zip(*(sample.resources[resource] for sample in last_half)))
         for id, values in enumerate(lines, 1):
             name = f"{resource} (member {id})" if len(lines) > 1 else resource
-            rise = slope(values) * len(values)
+            # A line that is fitted to a single step rises by more than the step.
+            rise = min(slope(values) * len(values), max(values) - min(values))
             allowed = max(RISE_MAX * median(values), STEPS.get(resource, 0))
             trends.append(Trend(name, median(values), rise, is_rising=rise > allowed))
     return trends

@@ -46,6 +46,10 @@ class VerdictsTest(unittest.TestCase):
         for name, addition in cases.items():
             self.assertEqual(problems_of(life(MEMORY, addition)), [], name)
 
+    def test_one_allowed_step_does_not_fail_the_soak_test(self) -> None:
+        self.assertEqual(problems_of(life("threads", lambda progress: 2 if progress > 0.75 else 0)), [])
+        self.assertTrue(problems_of(life("threads", lambda progress: 3 if progress > 0.75 else 0)))
+
     def test_a_lasting_rise_of_any_resource_fails_the_soak_test(self) -> None:
         rises = {
             MEMORY: 14.0,
