@@ -52,7 +52,10 @@ class RegistrationTest extends ClusterFixture {
     relay.cut();
     relay.heal();
     old.ended().get();
-    assertEquals(List.of(new Owner("a", "127.0.0.1:2")), client.follow("web").instances());
+    // A table that stayed open would learn of the next change only after a delay.
+    try (var web = client.follow("web")) {
+      assertEquals(List.of(new Owner("a", "127.0.0.1:2")), web.instances());
+    }
     successor.close();
     assertEquals(List.of(), client.follow("web").instances());
   }
