@@ -48,6 +48,8 @@ type memberDialer struct {
 	mu sync.Mutex
 	// transport has the latest TLS settings that could be loaded.
 	transport credentials.TransportCredentials
+	// lastTried is the endpoint of the latest attempt. A search that was interrupted was still waiting for it.
+	lastTried string
 }
 
 func newMemberDialer(config Options, login *login, faults *failure.Log) (*memberDialer, error) {
@@ -94,7 +96,11 @@ func (d *memberDialer) search(
 			if pending > 0 {
 				d.faults.Report("trying another connection", order[(started-1)%len(order)]+" has not responded")
 			}
-			next, err := d.dial(order[started%len(order)])
+			endpoint := order[started%len(order)]
+			d.mu.Lock()
+			d.lastTried = endpoint
+			d.mu.Unlock()
+			next, err := d.dial(endpoint)
 			started++
 			if err != nil {
 				d.faults.Report("skipping an endpoint", err)
@@ -125,12 +131,17 @@ func (d *memberDialer) search(
 	}
 }
 
-// shuffledEndpoints spreads a member's clients over the others. The endpoint that the client is leaving comes last.
+// shuffledEndpoints spreads a member's clients over the others. The endpoint that the client is leaving comes last,
+// after the one that was tried last: a short TTL leaves no time to wait twice for an endpoint that does not respond.
 func (d *memberDialer) shuffledEndpoints(leaving string) []string {
 	order := slices.Clone(d.config.Addresses)
 	rand.Shuffle(len(order), func(a, b int) { order[a], order[b] = order[b], order[a] })
-	if index := slices.Index(order, leaving); index >= 0 {
-		order = append(slices.Delete(order, index, index+1), leaving)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, endpoint := range []string{d.lastTried, leaving} {
+		if index := slices.Index(order, endpoint); index >= 0 {
+			order = append(slices.Delete(order, index, index+1), endpoint)
+		}
 	}
 	return order
 }

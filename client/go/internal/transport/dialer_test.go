@@ -14,6 +14,44 @@ import (
 	"quorate.invalid/quorate/internal/failure"
 )
 
+// newHangingDialer returns a dialer whose attempts get no response. It needs a simulated clock.
+func newHangingDialer(t *testing.T, addresses []string, onAttempt func(address string)) *memberDialer {
+	hang := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		onAttempt(address)
+		<-ctx.Done()
+		return nil, ctx.Err()
+	})
+	config := Options{Addresses: addresses, HealthTimeout: 2 * time.Second, DialOptions: []grpc.DialOption{hang}}
+	dialer, err := newMemberDialer(config, &login{}, &failure.Log{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dialer
+}
+
+func searchFor(t *testing.T, dialer *memberDialer, leaving departure, duration time.Duration) {
+	ctx, cancel := context.WithTimeout(t.Context(), duration)
+	defer cancel()
+	dialer.search(ctx, leaving, nil, func(failed *Channel, _ error) { failed.Close() })
+}
+
+func TestASearchDoesNotStartWhereAnInterruptedOneWasWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		addresses := []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}
+		dialled := make(chan string, 1)
+		dialer := newHangingDialer(t, addresses, func(address string) { dialled <- address })
+		previous := ""
+		for range 30 {
+			searchFor(t, dialer, departure{endpoint: addresses[0]}, time.Second)
+			first := <-dialled
+			if first == previous || first == addresses[0] {
+				t.Fatalf("the search has started with %s, after an attempt on %s", first, previous)
+			}
+			previous = first
+		}
+	})
+}
+
 func TestOnlyAStuckMemberBehindOneAddressCausesQuickAttempts(t *testing.T) {
 	one, three := []string{"127.0.0.1:1"}, []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}
 	for name, each := range map[string]struct {
@@ -27,23 +65,10 @@ func TestOnlyAStuckMemberBehindOneAddressCausesQuickAttempts(t *testing.T) {
 		"dead among three":         {three, false, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The clock is simulated, and no attempt gets a response.
 			synctest.Test(t, func(t *testing.T) {
 				var attempts atomic.Int32
-				hang := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-					attempts.Add(1)
-					<-ctx.Done()
-					return nil, ctx.Err()
-				})
-				config := Options{Addresses: each.addresses, HealthTimeout: 2 * time.Second, DialOptions: []grpc.DialOption{hang}}
-				dialer, err := newMemberDialer(config, &login{}, &failure.Log{Logger: slog.New(slog.DiscardHandler)})
-				if err != nil {
-					t.Fatal(err)
-				}
-				ctx, cancel := context.WithTimeout(t.Context(), 3900*time.Millisecond)
-				defer cancel()
-				leaving := departure{endpoint: each.addresses[0], isStuck: each.isStuck}
-				dialer.search(ctx, leaving, nil, func(failed *Channel, _ error) { failed.Close() })
+				dialer := newHangingDialer(t, each.addresses, func(string) { attempts.Add(1) })
+				searchFor(t, dialer, departure{endpoint: each.addresses[0], isStuck: each.isStuck}, 3900*time.Millisecond)
 				if got := attempts.Load(); got != each.attempts {
 					t.Errorf("%d attempts have started, want %d", got, each.attempts)
 				}
