@@ -61,8 +61,9 @@ type Registration struct {
 
 	mu sync.Mutex
 	// reported has the latest health and load, for reporting or registering again.
-	reported   *pb.InstanceReport
-	reportedAt time.Time
+	reported *pb.InstanceReport
+	healthAt time.Time
+	loadAt   time.Time
 }
 
 // Register registers an instance of a service, which is named as SERVICE or NAMESPACE/SERVICE. The instance replaces

@@ -92,12 +92,28 @@ func (r *Registration) report(ctx context.Context, report *pb.InstanceReport) er
 	}
 }
 
-// repeatReport sends the latest report again in the background, if the member that last worked at the given time may
-// not have written it. An older report is left alone, because another client may have replaced it.
-func (r *Registration) repeatReport(lastWorkedAt time.Time) {
+// recentReport returns the latest values that a member may not have written if it last worked at the given time, or
+// nil. An older value is left out, because another client may have replaced it.
+func (r *Registration) recentReport(lastWorkedAt time.Time) *pb.InstanceReport {
 	r.mu.Lock()
-	mayBeLost := r.reportedAt.Add(reportDelayMax).After(lastWorkedAt) || len(r.reporting) > 0
-	r.mu.Unlock()
+	defer r.mu.Unlock()
+	writtenUntil := lastWorkedAt.Add(-reportDelayMax)
+	recent := proto.CloneOf(r.reported)
+	if !r.healthAt.After(writtenUntil) {
+		recent.Health, recent.Reason = nil, ""
+	}
+	if !r.loadAt.After(writtenUntil) {
+		recent.Load = nil
+	}
+	if recent.Health == nil && recent.Load == nil {
+		return nil
+	}
+	return recent
+}
+
+// repeatReport sends the recent values again in the background, after the reports in flight.
+func (r *Registration) repeatReport(lastWorkedAt time.Time) {
+	mayBeLost := len(r.reporting) > 0 || r.recentReport(lastWorkedAt) != nil
 	if !mayBeLost || r.isRepeatQueued.Swap(true) {
 		return
 	}
@@ -108,10 +124,11 @@ func (r *Registration) repeatReport(lastWorkedAt time.Time) {
 			defer func() { <-r.reporting }()
 		}
 		r.isRepeatQueued.Store(false)
-		r.mu.Lock()
-		latest := proto.CloneOf(r.reported)
-		r.mu.Unlock()
-		if err := r.sendReport(r.task.ctx, latest); err != nil && r.task.ctx.Err() == nil {
+		recent := r.recentReport(lastWorkedAt)
+		if recent == nil {
+			return
+		}
+		if err := r.sendReport(r.task.ctx, recent); err != nil && r.task.ctx.Err() == nil {
 			r.client.faults.Report("cannot repeat the report of "+r.instance.Id, err)
 		}
 	})
@@ -136,9 +153,12 @@ func (r *Registration) sendReport(ctx context.Context, report *pb.InstanceReport
 	defer r.mu.Unlock()
 	if report.Health != nil {
 		r.reported.Reason = ""
+		r.healthAt = time.Now()
+	}
+	if report.Load != nil {
+		r.loadAt = time.Now()
 	}
 	proto.Merge(r.reported, report)
-	r.reportedAt = time.Now()
 	return nil
 }
 

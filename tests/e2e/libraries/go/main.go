@@ -124,6 +124,8 @@ func (d *driver) run(command, name string, args []string) (any, error) {
 	case "report":
 		health := map[string]quorate.Health{"passing": quorate.Passing, "critical": quorate.Critical}[args[0]]
 		return nil, d.registrations[name].ReportHealth(ctx, health, "")
+	case "load":
+		return nil, d.registrations[name].ReportLoad(ctx, number(args[0]))
 	case "cached":
 		return describe(d.caches[name]), nil
 	case "callers":

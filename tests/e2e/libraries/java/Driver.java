@@ -140,6 +140,7 @@ public final class Driver {
       }
       case "report" -> registrations.get(name)
           .reportHealth(words[2].equals("passing") ? Health.HEALTH_PASSING : Health.HEALTH_CRITICAL, "");
+      case "load" -> registrations.get(name).reportLoad(Integer.parseInt(words[2]));
       case "mirror" -> caches.put(name, client.cache(name, (path, node) -> mirror(name)));
       case "config" -> client.watchConfig(name, value -> {
         value.ifPresent(current -> System.out.println("saw " + current.text()));

@@ -1,6 +1,8 @@
 package quorate.client;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.stream.Stream;
 import quorate.client.internal.routing.ServiceName;
 import quorate.client.internal.transport.Calls;
 import quorate.client.v1.InstanceReport;
@@ -17,12 +19,18 @@ final class RepeatedReport {
 
   private final Calls calls;
   private final ServiceName name;
-  private final InstanceReport.Builder latest = InstanceReport.newBuilder();
-  private long reportedAt;
+  private final Latest health = new Latest();
+  private final Latest load = new Latest();
   /** Counts the events after which a report in flight may not be the one that the cluster keeps. */
   private volatile long disturbances;
   private boolean isRepeating;
-  private boolean isDue;
+
+  /** The latest report of one value. Each value has its own age, so a recent load does not repeat an old health. */
+  private static final class Latest {
+    InstanceReport report = InstanceReport.getDefaultInstance();
+    long reportedAt;
+    boolean isDue;
+  }
 
   RepeatedReport(Calls calls, ServiceName name) {
     this.calls = calls;
@@ -34,42 +42,45 @@ final class RepeatedReport {
     return disturbances;
   }
 
+  /** Handles an accepted report, which has either a health or a load. */
   void onReported(InstanceReport report, long mark) {
-    if (report.hasHealth()) {
-      latest.clearReason();
-    }
-    latest.mergeFrom(report);
-    reportedAt = System.nanoTime();
+    Latest latest = report.hasHealth() ? health : load;
+    latest.report = report;
+    latest.reportedAt = System.nanoTime();
     // A repetition may have overtaken the report, or the member that has accepted it may be gone.
-    if (isRepeating || mark != disturbances) {
-      repeat();
-    }
+    latest.isDue |= isRepeating || mark != disturbances;
+    repeatDue();
   }
 
   /** Handles a new stream. An older report is left alone, because another client may have replaced it. */
   void onResumed(Duration sincePreviousWorked) {
     disturbances++;
-    Duration age = Duration.ofNanos(System.nanoTime() - reportedAt);
-    if (!latest.getInstanceId().isEmpty() && age.compareTo(sincePreviousWorked.plus(WRITE_DELAY_MAX)) < 0) {
-      repeat();
+    for (Latest latest : List.of(health, load)) {
+      Duration age = Duration.ofNanos(System.nanoTime() - latest.reportedAt);
+      boolean exists = !latest.report.getInstanceId().isEmpty();
+      latest.isDue |= exists && age.compareTo(sincePreviousWorked.plus(WRITE_DELAY_MAX)) < 0;
     }
+    repeatDue();
   }
 
-  private void repeat() {
-    isDue = isRepeating;
-    if (isRepeating) {
+  private void repeatDue() {
+    if (isRepeating || !(health.isDue || load.isDue)) {
       return;
     }
     isRepeating = true;
+    List<Latest> due = Stream.of(health, load).filter(latest -> latest.isDue).toList();
+    var report = InstanceReport.newBuilder();
+    for (Latest latest : due) {
+      latest.isDue = false;
+      report.mergeFrom(latest.report);
+    }
     var request = ReportRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
-    var call = calls.idempotentAsync(RegistryGrpc.getReportMethod(), request.addReports(latest).build());
+    var call = calls.idempotentAsync(RegistryGrpc.getReportMethod(), request.addReports(report).build());
     call.result.whenCompleteAsync((response, error) -> {
       isRepeating = false;
       disturbances++;
-      reportedAt = System.nanoTime();
-      if (isDue) {
-        repeat();
-      }
+      due.forEach(latest -> latest.reportedAt = System.nanoTime());
+      repeatDue();
     }, calls.loop);
   }
 }
