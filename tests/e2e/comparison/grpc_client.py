@@ -32,6 +32,10 @@ class Call:
     has_id: bool = True
 
 
+def may_wait(call: Call) -> bool:
+    return call.method in QUEUEING and "wait_ms" not in call.fields
+
+
 class GrpcClient:
     """At most one call waits for a lock at a time, so that the team's watches show whether it has begun to wait."""
 
@@ -45,25 +49,27 @@ class GrpcClient:
 
     def send(self, call: Call) -> Outcome:
         """Returns once the call has ended or waits for a lock. Of a stream, it reads only the first response."""
-        may_wait = call.method in QUEUEING and "wait_ms" not in call.fields
-        is_stream = self.member.method(call.method).server_streaming
-        if may_wait or is_stream:
+        if self.needs_watch(call):
             self.cancel()
         stub = self.member.stub(self.member.channel, call.method)
         request = self.request(call)
-        if may_wait:
+        if may_wait(call):
             self.waiter = (call, stub.future(request))
             outcome = self.waiter_outcome()
             if outcome["status"] != "waiting":
                 self.waiter = None
             return outcome
-        if is_stream:
+        if self.member.method(call.method).server_streaming:
             stream = stub(request, TIMEOUT)
             outcome = self.outcome(call, lambda: next(stream))
             stream.cancel()
             self.wait_for_no_watches()
             return outcome
         return self.outcome(call, lambda: stub(request, TIMEOUT))
+
+    def needs_watch(self, call: Call) -> bool:
+        """Returns whether the call ends the waiter, because the count of watches can show only one call's progress."""
+        return may_wait(call) or bool(self.member.method(call.method).server_streaming)
 
     def cancel(self) -> Outcome:
         if self.waiter:

@@ -11,6 +11,7 @@ from .workload import Outcome, Step, Workload, operator_step
 
 SEQUENCE_STEPS = 80
 LEASE_FORMS: dict[str, dict[str, Any]] = {"no path": {"path": ""}, "wrong password": {"password": bytes(16)}}
+CANCELLATION = Step("cancellation", "", lambda workload: workload.client.cancel())
 
 
 class GrpcWorkload(Workload):
@@ -34,23 +35,23 @@ class GrpcWorkload(Workload):
             self.data_seen.update(self.tree.values())
             action = chance.choices(["call", "retry", "delete", "budget", "cancel"], [20, 5, 4, 2, 1])[0]
             if action == "retry" and retryable:
-                yield self.call_step(chance.choice(retryable[-3:]), ["retry"])
+                yield from self.call_steps(chance.choice(retryable[-3:]), ["retry"])
             elif action == "delete":
                 owners = [call for call in retryable if marker(call.number) in self.tree.values()]
                 yield self.deletion_step(chance)
                 # A retry of any recent call would seldom meet the deletion of its own node.
                 affected = [call for call in owners if marker(call.number) not in self.tree.values()]
                 if affected and chance.random() < 0.5:
-                    yield self.call_step(chance.choice(affected), ["retry"])
+                    yield from self.call_steps(chance.choice(affected), ["retry"])
             elif action == "budget":
                 yield self.budget_step(chance)
             elif action == "cancel" and self.client.waiter:
-                yield Step("cancellation", "", lambda workload: workload.client.cancel())
+                yield CANCELLATION
             else:
                 call = self.new_call(chance, number)
                 if call.has_id and "request_id" in self.member.method(call.method).input_type.fields_by_name:
                     retryable.append(call)
-                yield self.call_step(call, [])
+                yield from self.call_steps(call, [])
 
     def new_call(self, chance: Random, number: int) -> Call:
         lease = chance.choice(sorted(self.client.leases)[-3:] or [0])
@@ -63,12 +64,15 @@ class GrpcWorkload(Workload):
             call.lease_changes = chance.choice(list(LEASE_FORMS.values()))
         return call
 
-    def call_step(self, call: Call, situation: list[str]) -> Step:
+    def call_steps(self, call: Call, situation: list[str]) -> Iterator[Step]:
+        # A member removes a cancelled waiter in the background, and a replay pauses for that only between steps.
+        if self.client.waiter and self.client.needs_watch(call):
+            yield CANCELLATION
         situation += [form for form, changes in LEASE_FORMS.items() if changes == call.lease_changes]
         if marker(call.lease_of or call.number) in self.data_seen - set(self.tree.values()):
             situation.append("node gone")
         name = f"{call.method} ({', '.join(situation)})" if situation else call.method
-        return Step(name, call, lambda workload: workload.client.send(call))
+        yield Step(name, call, lambda workload: workload.client.send(call))
 
 
 class Nodes(GrpcWorkload):
@@ -126,7 +130,8 @@ class Registry(GrpcWorkload):
     def steps(self, chance: Random) -> Iterator[Step]:
         # Otherwise the leader fixes the ring's points, at some time after the first shard is claimed.
         policy = {"balancing": "BALANCING_RING_HASH", "keys": {"points_per_weight": 64}}
-        yield self.call_step(Call("Registry.SetPolicy", {"namespace": TEAM, "service": "web", "policy": policy}), [])
+        call = Call("Registry.SetPolicy", {"namespace": TEAM, "service": "web", "policy": policy})
+        yield from self.call_steps(call, [])
         yield from super().steps(chance)
 
     def deletion_step(self, chance: Random) -> Step:
