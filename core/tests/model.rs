@@ -6,6 +6,7 @@
 mod naive;
 mod runs;
 mod steps;
+mod versions;
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,7 @@ use quorate_core::watches::change::Value;
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
 use steps::{Step, identities, resolve, steps, without_detail};
+use versions::{upgraded, versions};
 
 /// The maximum number of steps in one test case.
 const LENGTH: usize = 100;
@@ -289,11 +291,13 @@ proptest! {
 
     #[test]
     fn the_core_agrees_with_the_naive_model(
+        version in versions(),
         steps in steps(LENGTH),
         watch_steps in watch_steps(),
         limit in 1u32..4,
     ) {
-        let (mut state, mut harness) = (State::new(), Harness::new());
+        let mut state = upgraded(State::new(), version);
+        let mut harness = Harness::new();
         let (mut watches, mut naive) = (Watches::default(), NaiveWatches::default());
         for (step, watch_step) in steps.iter().zip(&watch_steps) {
             watch(watch_step, &mut watches, &mut naive);
@@ -314,8 +318,10 @@ proptest! {
     }
 
     #[test]
-    fn same_commands_produce_the_same_state(steps in steps(LENGTH), seed: u64) {
-        let (mut one, mut other, mut harness) = (State::new(), State::with_index_seed(seed), Harness::new());
+    fn same_commands_produce_the_same_state(version in versions(), steps in steps(LENGTH), seed: u64) {
+        let mut one = upgraded(State::new(), version);
+        let mut other = upgraded(State::with_index_seed(seed), version);
+        let mut harness = Harness::new();
         for step in &steps {
             let (mut clock, count) = (harness.clock, harness.count + 1);
             let command = resolve(step, &mut clock, count, &harness.model);
@@ -328,8 +334,15 @@ proptest! {
     }
 
     #[test]
-    fn a_reloaded_state_behaves_like_the_original(steps in steps(LENGTH), at in 0..LENGTH, again in 0..LENGTH) {
-        let (mut one, mut other, mut harness) = (State::new(), State::new(), Harness::new());
+    fn a_reloaded_state_behaves_like_the_original(
+        version in versions(),
+        steps in steps(LENGTH),
+        at in 0..LENGTH,
+        again in 0..LENGTH,
+    ) {
+        let mut one = upgraded(State::new(), version);
+        let mut other = upgraded(State::new(), version);
+        let mut harness = Harness::new();
         for (index, step) in steps.iter().enumerate() {
             let (mut clock, count) = (harness.clock, harness.count + 1);
             let command = resolve(step, &mut clock, count, &harness.model);
@@ -350,10 +363,12 @@ proptest! {
     /// keep being applied. The stored result must equal the state at the moment when the view was created.
     #[test]
     fn a_frozen_view_is_the_state_when_it_was_frozen(
+        version in versions(),
         steps in steps(LENGTH),
         drains in proptest::collection::vec(prop_oneof![2 => Just(None), 3 => (1usize..400).prop_map(Some)], LENGTH),
     ) {
-        let (mut state, mut harness) = (State::new(), Harness::new());
+        let mut state = upgraded(State::new(), version);
+        let mut harness = Harness::new();
         let mut stored = Records::new();
         let mut frozen: Option<(Records, quorate_core::state::Digest)> = None;
         for (step, drain) in steps.iter().zip(&drains) {

@@ -6,12 +6,14 @@
 mod naive;
 mod runs;
 mod steps;
+mod versions;
 
 use naive::Model;
 use naive::watches::{events, matches_event};
 use proptest::prelude::*;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::cluster::settings::Setting;
+use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::command::{Command, Create, MultiOperation, Operation, Origin};
@@ -22,6 +24,7 @@ use quorate_core::watches::change::{Change, EventKind, WatchEvent};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
 use steps::{Step, resolve};
+use versions::{upgraded, versions};
 
 /// The maximum number of steps in one test case.
 const LENGTH: usize = 200;
@@ -112,9 +115,9 @@ struct Harness {
 const CLIENT: WatcherId = WatcherId(1);
 
 impl Harness {
-    fn new() -> Harness {
+    fn new(version: ClusterVersion) -> Harness {
         Harness {
-            state: State::new(),
+            state: upgraded(State::new(), version),
             watches: Watches::default(),
             model: Model::new(),
             clock: 1000,
@@ -333,10 +336,11 @@ proptest! {
 
     #[test]
     fn every_event_is_delivered_once_or_a_gap_is_reported(
+        version in versions(),
         steps in steps::steps(LENGTH),
         schedule in schedule(),
     ) {
-        let mut harness = Harness::new();
+        let mut harness = Harness::new(version);
         let mut steps = steps.iter();
         for scheduled in &schedule {
             match *scheduled {
@@ -356,7 +360,7 @@ proptest! {
 /// position must return all later changes, or `WatchGap` if some of them were evicted.
 #[test]
 fn the_change_log_replays_from_any_position_or_reports_a_gap() {
-    let mut state = State::new();
+    let mut state = upgraded(State::new(), NEWEST_VERSION);
     let call = |operation| Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
         identities: [].into(),
@@ -398,7 +402,7 @@ fn the_change_log_replays_from_any_position_or_reports_a_gap() {
 /// watches, and the connection drops between the two events.
 #[test]
 fn each_watch_needs_its_own_resume_position() {
-    let mut state = State::new();
+    let mut state = upgraded(State::new(), NEWEST_VERSION);
     let command = Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
         identities: [].into(),

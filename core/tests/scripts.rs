@@ -3,7 +3,8 @@
 //! Each file holds one scenario: a comment that cites the headings of docs/reference/semantics.md that it covers (`#
 //! docs/reference/semantics.md: Sequential names`), then blocks of commands, `---` and their expected output.
 //! scripts/README.md explains the commands. Every script runs twice: once normally, and once with the state
-//! serialized and reloaded after every command, which must not change the output.
+//! serialized and reloaded after every command, which must not change the output. Both runs are repeated at
+//! the newest cluster version, because a script starts at version 1, as a log does.
 //!
 //! `UPDATE_SCRIPTS=1 cargo test -p quorate-core --test scripts` rewrites the expected output. Check the diff
 //! against docs/reference/semantics.md before you keep it: that page is the specification.
@@ -73,6 +74,22 @@ fn scripts_produce_their_expected_output() {
         failures.len(),
         failures.join("\n\n")
     );
+}
+
+#[test]
+fn scripts_produce_the_same_output_at_the_newest_cluster_version() {
+    let mut failures = Vec::new();
+    // That script's output is the version itself.
+    for file in files().into_iter().filter(|file| !file.ends_with("cluster_version.script")) {
+        let script = load(&file).at_newest_version();
+        for restarts in [Restarts::Never, Restarts::AfterEveryCommand] {
+            if let Some(difference) = script.difference(&script.play(&mut World::new(restarts))) {
+                failures.push(format!("{}:{difference}", file.display()));
+                break;
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{} scripts differ\n\n{}", failures.len(), failures.join("\n\n"));
 }
 
 #[test]

@@ -3,7 +3,11 @@
 
 use std::fmt::Write as _;
 
+use quorate_core::cluster::version::NEWEST_VERSION;
+
 use super::world::World;
+
+const UPGRADE: &str = "leader upgrade version=";
 
 /// A parsed script file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +67,22 @@ impl Script {
             .flat_map(|list| list.split(','))
             .map(|heading| heading.trim().to_owned())
             .collect()
+    }
+
+    /// Returns the script for a cluster at the newest version. Its last upgrade goes to that version. A script without
+    /// an upgrade gets one as its first command, which takes no zxid.
+    pub fn at_newest_version(&self) -> Script {
+        let mut script = self.clone();
+        let upgrade = format!("{UPGRADE}{NEWEST_VERSION}");
+        let mut lines = script.blocks.iter_mut().flat_map(|block| &mut block.input);
+        if let Some(line) = lines.rfind(|line| line.starts_with(UPGRADE)) {
+            *line =
+                upgrade + line[UPGRADE.len()..].trim_start_matches(|letter: char| letter.is_ascii_digit());
+        } else {
+            let input = vec![format!("{upgrade} cluster=7")];
+            script.blocks.insert(0, Block { line: 0, input, output: vec!["leader: done zxid=0".into()] });
+        }
+        script
     }
 
     /// Runs the script's commands against the state and clients in `world`. Returns a copy of the script in
