@@ -234,18 +234,6 @@ mod tests {
     }
 
     #[test]
-    fn released_flag_names_are_still_accepted() {
-        for line in [
-            "quorate service register a b --port 1 --lasting",
-            "quorate service policy a --panic 500",
-            "quorate cluster replace 1 4 --peer a:1 --client a:2 --healthy",
-            "quorate link create a --as b --their-endpoints a:1 --their-tls-ca c --their-tls-server-name d",
-        ] {
-            parse(line).expect(line);
-        }
-    }
-
-    #[test]
     fn endpoints_are_comma_separated() {
         let arguments = parse("quorate --endpoints a:1,b:2 sync /").expect("parses");
         assert_eq!(arguments.global.endpoints, ["a:1", "b:2"]);

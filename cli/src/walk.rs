@@ -158,11 +158,6 @@ impl Walk {
         };
         let page = match context.api.call_on(&self.top, Call::Read, ZnodesClient::scan, &request).await {
             Err(failure) if failure.is(ErrorKind::NoNode) => return Ok(Rest::Nothing),
-            // The member runs release 0.5.0 or an older one.
-            Err(failure) if failure.is(ErrorKind::Unimplemented) => {
-                let after = request.after.map(|path| context.api.chroot.to_client_path(path));
-                return Ok(Rest::Lists(Cursor::new(&self.top, after.as_deref(), self.depth_max)));
-            }
             page => page?,
         };
         context.api.observe_zxid(page.zxid);

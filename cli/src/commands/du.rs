@@ -89,7 +89,7 @@ pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
     let (top, listing) = (&arguments.path, Listing::new(context.output));
     let mut tally = Tally { arguments: &arguments, open: Vec::new(), largest: BTreeSet::new(), omitted: 0 };
     // An admin's reads need no request for each parent.
-    if let Ok(admin) = Connection::exact(context.api.admin.duplicate()).await? {
+    if let Some(admin) = Connection::exact(context.api.admin.duplicate()).await? {
         let top = context.api.path(top);
         let mut nodes = admin.tree().scan(&top);
         while let Some(node) = nodes.try_next().await? {

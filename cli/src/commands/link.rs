@@ -48,18 +48,18 @@ pub struct CreateArguments {
     /// Local name for the remote cluster, as used in `service policy --failover-clusters`.
     name: String,
     /// Client addresses of the remote members. Also accepted as --endpoints.
-    #[arg(long, alias = "their-endpoints", value_delimiter = ',', value_name = "H:P,…", required = true)]
+    #[arg(long, value_delimiter = ',', value_name = "H:P,…", required = true)]
     remote_endpoints: Vec<String>,
     /// Name by which the remote cluster knows this cluster.
     #[arg(long = "as", value_name = "NAME")]
     own_name: String,
     /// CA of the remote members' certificates (PEM file). Also accepted as --tls-ca. Defaults to the CA that
     /// the local members trust.
-    #[arg(long, alias = "their-tls-ca", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     remote_tls_ca: Option<PathBuf>,
     /// Server name in the remote members' certificates, if it differs from the endpoint's host. Also accepted
     /// as --tls-server-name.
-    #[arg(long, alias = "their-tls-server-name", value_name = "NAME", default_value = "")]
+    #[arg(long, value_name = "NAME", default_value = "")]
     remote_tls_server_name: String,
     /// Import only the listed services and configuration values: service:NAME, service:NAMESPACE/*,
     /// config:PREFIX, service:* or config:*. By default, the link imports everything that the remote cluster

@@ -31,7 +31,7 @@ pub struct LocksArguments {
 #[derive(Debug, Serialize)]
 struct LocksJson {
     locks: Vec<LockJson>,
-    /// The number of locks that a member of release 0.5.0 has hidden.
+    /// Always 0, because members report every lock or a denial. The field is documented.
     hidden: u32,
 }
 

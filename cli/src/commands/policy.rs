@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use quorate::admin::Authorized;
 use quorate_proto::v1;
-use tonic::{Code, Response};
 
 use crate::api::{AccessClient, Call};
 use crate::context::Context;
@@ -41,10 +39,7 @@ pub struct Changes {
 
 pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
     let response = match command {
-        PolicyCommand::Show => {
-            let request = v1::GetAccessPolicyRequest {};
-            context.api.call(Call::Read, AccessClient::get_access_policy, &request).await?
-        }
+        PolicyCommand::Show => fetch(context).await?,
         PolicyCommand::Set(Changes { admin_access, default_access, connections }) => {
             let changes = [
                 ("admin_access", admin_access),
@@ -82,15 +77,6 @@ pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> 
     }
 }
 
-/// Fetches the cluster's access policy. Returns an empty response if the member runs a release before 0.3.0,
-/// which does not implement the RPC.
 async fn fetch(context: &mut Context) -> Outcome<v1::AccessPolicyResponse> {
-    let get = async |client: &mut AccessClient<Authorized>, request: v1::GetAccessPolicyRequest| {
-        let response = client.get_access_policy(request).await;
-        match response {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
-            response => response,
-        }
-    };
-    context.api.call(Call::Read, get, &v1::GetAccessPolicyRequest {}).await
+    context.api.call(Call::Read, AccessClient::get_access_policy, &v1::GetAccessPolicyRequest {}).await
 }

@@ -185,18 +185,6 @@ pub(super) async fn put(context: &mut Context, path: &str, text: String) -> Outc
 
 async fn list(context: &mut Context) -> Outcome {
     let response = context.api.admin.list_quotas().await?;
-    // A cluster that enforces a quota on `/` counts at least the root itself.
-    let is_uncounted =
-        |quota: &v1::QuotaUse| quota.path == "/" && quota.kind == "nodes" && quota.used == Some(0);
-    let is_limited = |quota: &v1::QuotaUse| {
-        quota.path == "/" && ["nodes", "bytes"].contains(&&*quota.kind) && quota.most.is_some()
-    };
-    if response.quotas.iter().any(is_uncounted) && response.quotas.iter().any(is_limited) {
-        context.output.warn(
-            "node and byte quotas on the root path / are not enforced before cluster version 3: run \
-             `quorate cluster upgrade`",
-        );
-    }
     let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
     let quotas: Vec<QuotaJson> = quotas
         .map(|v1::QuotaUse { path, kind, used, most, .. }| QuotaJson { path, kind, used, most })

@@ -143,11 +143,8 @@ async fn remove(name: &str, parent: &str, context: &mut Context) -> Outcome {
     context.output.note("waiting for the leader to delete the instances");
     let (stat, changed) = client.exists(&path).and_watch().await.map_err(failed)?;
     if stat.is_some() && tokio::time::timeout(context.timeout(), changed).await.is_err() {
-        return Err(Failure::unavailable(format!("the source {name} is not removed yet")).with_hint(
-            format!(
-                "a leader of release 0.6.0 or later continues the removal; `quorate {parent} list` shows it"
-            ),
-        ));
+        return Err(Failure::unavailable(format!("the source {name} is not removed yet"))
+            .with_hint(format!("the leader continues the removal; `quorate {parent} list` shows it")));
     }
     if client.exists(&path).await.map_err(failed)?.is_some() {
         return Err(running(name, parent));

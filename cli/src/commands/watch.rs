@@ -15,7 +15,6 @@ use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::stat::read_stat;
 use crate::api::stream_failure;
 use crate::child;
 use crate::context::Context;
@@ -130,8 +129,6 @@ async fn follow(
     // cannot miss a change.
     let mut missed: Option<Option<Position>> = None;
     let mut outage = Outage::default();
-    // Members up to release 0.3.0 accept a watch on an unreadable node, so check separately for a denial.
-    let mut was_readable = false;
     loop {
         let request = v1::WatchRequest {
             path: context.api.path(&path),
@@ -153,15 +150,6 @@ async fn follow(
             }
             Err(failure) => return Err(failure),
         };
-        match read_stat(context, &path).await {
-            Ok(_) => was_readable = true,
-            Err(failure) if was_readable && !recursive && failure.is(ErrorKind::NoAuth) => {
-                outage.begin(&context.output, &failure);
-                outage.pause().await;
-                continue;
-            }
-            Err(_) => {}
-        }
         let failure = loop {
             let news = match member.unless_stalled(STALL_TIMEOUT, stream.message()).await {
                 Some(Ok(Some(v1::WatchResponse { news: Some(news) }))) => news,

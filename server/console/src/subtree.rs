@@ -143,8 +143,7 @@ struct User {
 
 impl User {
     fn new(principal: Principal) -> User {
-        let cluster_version = principal.coordinator().view().with_state(|state| state.cluster_version());
-        User { mode: Mode::Client { identities: principal.identities.clone(), cluster_version }, principal }
+        User { mode: Mode::Client { identities: principal.identities.clone() }, principal }
     }
 
     async fn read(&self, path: &str) -> Result<(Node, bool), Error> {

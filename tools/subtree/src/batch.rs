@@ -2,7 +2,6 @@
 
 use futures_util::future::BoxFuture;
 use quorate_core::access::acl::{AclEntry, Identity};
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, BulkWrite, next_version};
@@ -18,7 +17,7 @@ pub enum Mode {
     /// zxid and time.
     Bulk { zxid: Zxid, time: Timestamp },
     /// With the transactions of a client that has these identities.
-    Client { identities: Vec<Identity>, cluster_version: ClusterVersion },
+    Client { identities: Vec<Identity> },
     /// With ZooKeeper's protocol, whose rights cannot be checked beforehand.
     ZooKeeper,
 }

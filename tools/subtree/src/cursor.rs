@@ -1,6 +1,6 @@
 //! Visits the descendants of a node by listing children, so it shows exactly what its caller could list.
 //!
-//! Members run it beside their state, for `Znodes.Scan` and the console. The CLI runs it against older members.
+//! Members run it beside their state, for `Znodes.Scan` and the console. The CLI runs it for listings of depth 1.
 
 use std::collections::VecDeque;
 

@@ -505,8 +505,8 @@ impl<'a, E: Failure> Planner<'a, E> {
                 let named = error.detail.strip_prefix(&path).and_then(|rest| rest.strip_prefix(": "));
                 Error::new(error.kind, named.unwrap_or(&error.detail))
             }),
-            Mode::Client { identities, cluster_version } => {
-                rights::check(&write, above.map(|above| &above.image.acl[..]), identities, *cluster_version)
+            Mode::Client { identities } => {
+                rights::check(&write, above.map(|above| &above.image.acl[..]), identities)
             }
             Mode::ZooKeeper if write.interim_acl.as_ref().is_some_and(Vec::is_empty) => {
                 Err(rights::not_private())

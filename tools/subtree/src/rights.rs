@@ -1,19 +1,14 @@
 //! Decides from ACLs whether a client may make a write, and keeps values private while an ACL changes.
 
 use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
-use quorate_core::cluster::version::ClusterVersion;
+use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::error::{Error, ErrorKind};
 
 use crate::write::{Edit, Write};
 
 /// Checks that the ACLs let a client make `write`, and then verify it. `above` is the ACL that the parent has by
 /// then, if that is known. The error does not name the node.
-pub(crate) fn check(
-    write: &Write,
-    above: Option<&[AclEntry]>,
-    identities: &[Identity],
-    cluster_version: ClusterVersion,
-) -> Result<(), Error> {
+pub(crate) fn check(write: &Write, above: Option<&[AclEntry]>, identities: &[Identity]) -> Result<(), Error> {
     let require = |acl: Option<&[AclEntry]>, permission, to: &str| match acl {
         // The caller's own entry may be one of the masked ones, so only the cluster can tell.
         Some(acl) if !crate::is_masked(acl) && !acl::permits(acl, permission, identities) => {
@@ -40,7 +35,7 @@ pub(crate) fn check(
             node
         }
     };
-    acl::resolve(&node.acl, &[], cluster_version)?;
+    acl::resolve(&node.acl, &[], NEWEST_VERSION)?;
     require(Some(&node.acl), Permissions::READ, "read the node after it is copied")?;
     let has_digest = node.acl.iter().any(|entry| entry.scheme == "digest");
     require(has_digest.then_some(&node.acl), Permissions::ADMIN, "read the node's ACL after it is copied")?;

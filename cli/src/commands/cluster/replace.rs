@@ -32,7 +32,7 @@ pub struct ReplaceArguments {
     #[arg(value_parser = parse_member_id)]
     new: u64,
     /// Replace the member even if it is still responding.
-    #[arg(long, alias = "healthy")]
+    #[arg(long)]
     allow_healthy: bool,
     #[command(flatten)]
     addresses: Addresses,

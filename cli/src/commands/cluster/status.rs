@@ -111,10 +111,10 @@ struct SelfReportJson {
     administration_is_open: bool,
     /// Problems that the member has detected locally.
     problems: Vec<String>,
-    /// Whether the member can reach a leader with a quorum. Older releases do not report this.
+    /// Whether the member can reach a leader with a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     reaches_leader: Option<bool>,
-    /// The member's disk space, memory and file descriptors. Older releases do not report this.
+    /// The member's disk space, memory and file descriptors.
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<v1::Resources>,
 }
@@ -156,9 +156,8 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
     };
     let newest = complete().max_by_key(|status| (status.term, status.applied_index)).unwrap_or(&reporter);
     let counts = newest.counts.unwrap_or_default();
-    // A member that reports 0 runs a release from before cluster versions existed, which is equivalent to
-    // supporting only version 1.
-    let rules_version_known = complete().map(|status| status.rules_version_known.max(1)).min().unwrap_or(1);
+    let rules_version_known =
+        complete().map(|status| status.rules_version_known).min().unwrap_or(reporter.rules_version);
     StatusJson {
         cluster_id: reporter.cluster_id.clone(),
         unique_id: reporter.unique_id.clone(),

@@ -5,6 +5,7 @@ mod field;
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use futures_util::TryStreamExt;
 use quorate_core::id::SessionId;
@@ -129,9 +130,9 @@ pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
         Some(_) if arguments.ranking.sort == Order::Children => {
             return Err(Failure::usage("--sort children cannot be used with this --kind"));
         }
-        Some(Kind::Persistent) => Connection::exact(context.api.admin.duplicate()).await?.ok(),
-        Some(_) => Some(Connection::exact(context.api.admin.duplicate()).await?.map_err(|_| {
-            let detail = "finding containers and TTL nodes needs the role admin and cluster version 3";
+        Some(Kind::Persistent) => Connection::exact(context.api.admin.duplicate()).await?,
+        Some(_) => Some(Connection::exact(context.api.admin.duplicate()).await?.ok_or_else(|| {
+            let detail = "finding containers and TTL nodes needs the role admin";
             quorate_migrate::Error::rejected(quorate::ErrorKind::NoAuth, detail)
         })?),
     };
@@ -289,14 +290,5 @@ impl FindArguments {
 }
 
 fn parse_size(text: &str) -> Result<u64, &'static str> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => Some(1),
-        "k" | "kib" => Some(1 << 10),
-        "m" | "mib" => Some(1 << 20),
-        _ => None,
-    };
-    let bytes =
-        number.trim().parse::<u64>().ok().zip(unit).and_then(|(number, unit)| number.checked_mul(unit));
-    bytes.ok_or("expected a size, such as 100, 64KiB or 1MiB")
+    text.parse().map(|ByteSize(bytes)| bytes).map_err(|_| "expected a size, such as 100, 64KiB or 1MiB")
 }

@@ -58,7 +58,7 @@ pub enum ImportCommand {
     /// become persistent.
     Zookeeper {
         /// ZooKeeper servers, as comma-separated HOST:PORT.
-        #[arg(long, alias = "to", value_name = "HOST:PORT")]
+        #[arg(long, value_name = "HOST:PORT")]
         from: String,
         /// Keep copying changes until Ctrl-C, then compare both trees.
         #[arg(long, conflicts_with = "dry_run")]
@@ -98,7 +98,7 @@ pub enum ExportCommand {
     /// containers and TTL nodes become persistent, and ephemeral nodes and quotas are left out.
     Zookeeper {
         /// ZooKeeper servers, as comma-separated HOST:PORT.
-        #[arg(long, alias = "from", value_name = "HOST:PORT")]
+        #[arg(long, value_name = "HOST:PORT")]
         to: String,
         /// Always rejected. Only `import` can keep copying changes with --follow.
         #[arg(long)]

@@ -43,15 +43,7 @@ pub(super) struct ShardsJson {
     moves: Vec<ShardJson>,
     placement: &'static str,
     loading: Vec<String>,
-    passed_over: Vec<PassedOverJson>,
     failed_loads: BTreeMap<String, u32>,
-}
-
-#[derive(Debug, Serialize)]
-struct PassedOverJson {
-    id: String,
-    failures: u32,
-    delay_ms: u32,
 }
 
 impl From<v1::ShardSummary> for ShardsJson {
@@ -60,15 +52,9 @@ impl From<v1::ShardSummary> for ShardsJson {
             v1::ShardPlacement::Ring => "ring",
             v1::ShardPlacement::Even => "even",
         };
-        let passed_over = summary.passed_over.into_iter().map(|instance| PassedOverJson {
-            id: instance.instance_id,
-            failures: instance.failures,
-            delay_ms: instance.delay_ms,
-        });
         ShardsJson {
             placement,
             loading: summary.loading,
-            passed_over: passed_over.collect(),
             failed_loads: summary.failed_loads.into_iter().collect(),
             count: summary.count,
             holders: summary.holders.into_iter().map(|holder| (holder.instance_id, holder.shards)).collect(),

@@ -97,7 +97,7 @@ pub struct RegisterArguments {
     #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "persistent")]
     ttl: Duration,
     /// Register a persistent instance, which stays until it is deregistered.
-    #[arg(long, alias = "lasting")]
+    #[arg(long)]
     persistent: bool,
     #[command(flatten)]
     checks: CheckOptions,
@@ -174,7 +174,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     };
     let text = format!("instance {id} of {service} is registered");
     if persistent {
-        let zxid = child::unless_stopped(register_persistent(context, &instance, request)).await??;
+        let zxid = child::unless_stopped(register_persistent(context, request)).await??;
         return show_change(context, &service, &id, zxid, text);
     }
     let registering = async {
@@ -214,20 +214,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     outcome
 }
 
-async fn register_persistent(
-    context: &mut Context,
-    instance: &Instance,
-    mut request: v1::RegisterRequest,
-) -> Outcome<u64> {
-    // A member of an older release would silently ignore the fields that it does not know.
-    if instance.has_extensions() {
-        let features = context.api.call(Call::Read, RegistryClient::get_features, &v1::GetFeaturesRequest {});
-        let supports_tags_and_checks = match features.await {
-            Err(failure) if failure.is(ErrorKind::Unimplemented) => false,
-            features => features?.extended,
-        };
-        registration::check_supported(instance, supports_tags_and_checks)?;
-    }
+async fn register_persistent(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome<u64> {
     request.request_id = context.api.request_id().await?;
     let response = context.api.call(Call::IdempotentWrite, RegistryClient::register, &request).await?;
     response.warnings.iter().for_each(|warning| context.output.warn(warning));

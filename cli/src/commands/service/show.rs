@@ -195,11 +195,8 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     response.warnings.extend(of_imports(&response));
     response.warnings.extend(super::reachability::warning(&response).filter(|_| shows_traffic));
     let mut instances = response.instances.into_iter().map(instance).collect::<Outcome<Vec<_>>>()?;
-    // A member of an older release sends no shares, even if there are usable instances.
-    if !response.traffic.is_empty() || !instances.iter().any(InstanceJson::is_usable) {
-        for instance in &mut instances {
-            instance.traffic = Some(response.traffic.get(&instance.id).copied().unwrap_or(0.0));
-        }
+    for instance in &mut instances {
+        instance.traffic = Some(response.traffic.get(&instance.id).copied().unwrap_or(0.0));
     }
     let policy = response.policy.unwrap_or_default();
     let receivers = instances.iter().filter(|instance| instance.traffic > Some(0.0));

@@ -1,15 +1,12 @@
 //! Prints the reasons why clients may disagree on the owner of a key.
 
-use quorate_core::registry::ownership::Cause;
 use quorate_proto::v1;
 
 use crate::output::Output;
 
 /// Prints `warnings` to standard error, where they do not disturb a table, and returns them for JSON output.
 pub fn report(output: &Output, warnings: Vec<v1::OwnershipWarning>) -> Vec<v1::OwnershipWarning> {
-    // Few clusters have such clients, so only the JSON and `service policy` show that warning.
-    let current = warnings.iter().filter(|warning| warning.cause != Cause::OlderReleases.name());
-    current.for_each(|warning| output.note(&format!("warning: {}", warning.message)));
+    warnings.iter().for_each(|warning| output.note(&format!("warning: {}", warning.message)));
     warnings
 }
 

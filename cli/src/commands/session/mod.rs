@@ -3,7 +3,6 @@
 mod show;
 
 use clap::Subcommand;
-use quorate_core::error::ErrorKind;
 use quorate_core::id::SessionId;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -80,15 +79,12 @@ impl ClientJson {
     }
 }
 
-/// Returns the clients of sessions, in their order. The list is empty if the member's release does not report them.
+/// Returns the clients of sessions, in their order.
 pub(super) async fn clients_of(context: &mut Context, sessions: Vec<u64>) -> Outcome<Vec<ClientJson>> {
     let mut clients = Vec::new();
     for page in sessions.chunks(PAGE_SIZE) {
         let request = v1::DescribeSessionsRequest { session_ids: page.to_vec() };
-        let described = match context.api.admin.describe_sessions(request).await {
-            Err(error) if error.kind() == ErrorKind::Unimplemented => return Ok(Vec::new()),
-            described => described?,
-        };
+        let described = context.api.admin.describe_sessions(request).await?;
         clients.extend(described.clients.into_iter().map(|client| ClientJson {
             address: Some(client.address).filter(|address| !address.is_empty()),
             identities: client.identities,

@@ -1,7 +1,6 @@
 //! Reads, changes and lists the teams' budgets.
 //!
-//! Each of a team's subtrees also has a quota with the same limits. It gives the subtree a fair share of the writes,
-//! and is all that a cluster before version 6 enforces.
+//! Each of a team's subtrees also has a quota with the same limits. It gives the subtree a fair share of the writes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +8,6 @@ use std::ops::Range;
 use quorate_core::access::acl::Permissions;
 use quorate_core::access::roles::{self, Line};
 use quorate_core::access::teams::{self, Budget, QUOTA_PREFIX, Resource};
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::ErrorKind;
 use quorate_core::kv;
 use quorate_core::registry::layout;
@@ -108,13 +106,6 @@ pub(super) async fn set_limits(
         let [nodes, bytes, sessions, watches, writes] =
             OF_QUOTAS.map(|resource| limits.get(&resource).copied());
         limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
-    }
-    if !ClusterVersion(context.api.admin.status().await?.rules_version).supports_budgets() {
-        context.output.warn(
-            "the team has a quota on each of its subtrees, but one budget for all needs cluster version 6: run \
-             `quorate cluster upgrade`, and then this command again",
-        );
-        return Ok(());
     }
     store(context, team, &budget).await
 }

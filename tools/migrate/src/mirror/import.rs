@@ -196,9 +196,7 @@ impl Import<'_> {
             Connection::Exact(_) => {
                 "change or delete these nodes in ZooKeeper, or raise the cluster's limits"
             }
-            Connection::Plain(..) => {
-                "to copy nodes regardless of their ACLs, use the admin role and cluster version 3 or later"
-            }
+            Connection::Plain(..) => "to copy nodes regardless of their ACLs, use the admin role",
         }
     }
 
@@ -270,7 +268,7 @@ impl Import<'_> {
     async fn copy_pending(&mut self, due: &PendingChanges, progress: &mut Progress<'_>) -> Result {
         // Send what a failed pass has left queued, before anything newer is read.
         self.send(Vec::new()).await?;
-        if let Connection::Plain(walk, _) = self.target {
+        if let Connection::Plain(walk) = self.target {
             walk.0.reconnect().await?;
         }
         // Whether a key may be written depends on other nodes, which only a whole comparison reads.

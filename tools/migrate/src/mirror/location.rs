@@ -122,8 +122,8 @@ pub async fn export_file(
         let error = Error::rejected(ErrorKind::NoAuth, format!("cannot export {first}"));
         return Err(error.with_hint("pass --partial to export what you may read"));
     }
-    if let Connection::Plain(_, reason) = source {
-        report.warn(&format!("{reason}; {}", super::KINDS_LOST));
+    if let Connection::Plain(_) = source {
+        report.warn(&format!("{}; {}", super::NEEDS_ADMIN, super::KINDS_LOST));
     }
     destination.finish()?;
     Ok(exported)

@@ -28,14 +28,13 @@ use futures_util::TryStreamExt;
 use quorate::admin::Admin;
 use quorate_core::access::roles;
 use quorate_core::access::tenants::QUOTA_ROOT;
-use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::state::State;
 use quorate_core::tree::path::{self, is_within};
 use quorate_subtree::file::SubtreeFile;
 use quorate_subtree::{Origin, SYSTEM_ROOT, Scope, StateTree, Tree, Walk, WithoutSessionKeys, is_user_path};
 
 use crate::zookeeper::{self, KEEPER_ROOT, has_keeper_nodes};
-pub use connection::{Connection, Unsupported};
+pub use connection::Connection;
 pub use import::release;
 use job::Job;
 pub use location::{Location, export_file, open_file};
@@ -50,6 +49,7 @@ use crate::{Error, Result};
 const COUNTERS_LOST: &str = "versions, sequence counters, zxids and timestamps of new nodes start again, and quotas \
                              are left out. Programs that rely on versions, sequential names or fencing tokens can \
                              lose data";
+const NEEDS_ADMIN: &str = "an exact copy (with node metadata) needs the role admin";
 const KINDS_LOST: &str = "containers and TTL nodes cannot be recognized, and become persistent";
 
 /// Copies a subtree from a running ensemble. `admin` has the credentials with which `target` was opened.
@@ -97,8 +97,7 @@ pub async fn export(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    let (source, top) =
-        (WithoutSessionKeys(Walk(Session::new(source, NEWEST_VERSION, None).await?)), &options.path);
+    let (source, top) = (WithoutSessionKeys(Walk(Session::new(source, None).await?)), &options.path);
     check_top(&source, top, false).await?;
     progress.report.warn(&format!(
         "ZooKeeper's protocol cannot set metadata, so containers and TTL nodes become persistent, {COUNTERS_LOST}"
@@ -191,8 +190,8 @@ pub async fn copy(
 }
 
 fn warn_of_counters(target: &Connection, progress: &Progress<'_>) {
-    if let Connection::Plain(_, reason) = target {
-        progress.report.warn(&format!("{reason}; {COUNTERS_LOST}"));
+    if let Connection::Plain(_) = target {
+        progress.report.warn(&format!("{NEEDS_ADMIN}; {COUNTERS_LOST}"));
     }
 }
 
@@ -246,7 +245,7 @@ fn check_reserved(top: &str, copies_quotas: bool) -> Result {
         () if is_user_path(top) => return Ok(()),
         () if !is_within(top, QUOTA_ROOT) => "the path /zookeeper is reserved",
         () if copies_quotas => return Ok(()),
-        () => "only an import or a restore with the role admin and cluster version 3 copies quotas",
+        () => "only an import or a restore with the role admin copies quotas",
     };
     Err(Error::usage(format!("cannot copy {top}: {reason}")))
 }

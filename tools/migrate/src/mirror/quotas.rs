@@ -2,7 +2,6 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate::ErrorKind;
 use quorate::admin::Admin;
 use quorate_proto::v1;
 use quorate_subtree::Quota;
@@ -18,16 +17,14 @@ impl Quotas {
         Quotas(Box::new(Mutex::new(admin)))
     }
 
-    /// Returns those within `top`. A member of release 0.5.0 or older reports none.
+    /// Returns those within `top`.
     pub fn within<'a>(&'a self, top: &'a str) -> BoxFuture<'a, Result<Vec<Quota>>> {
         let quota = |v1::QuotaUse { path, kind, used, most, places }| {
             Some(Quota { path, places, counts_nodes: kind == "nodes", used: used?, limit: most? })
         };
         async move {
-            match self.0.lock().await.list_subtree_quotas(top).await {
-                Err(error) if error.kind() == ErrorKind::Unimplemented => Ok(Vec::new()),
-                listed => Ok(listed?.quotas.into_iter().filter_map(quota).collect()),
-            }
+            let listed = self.0.lock().await.list_subtree_quotas(top).await?;
+            Ok(listed.quotas.into_iter().filter_map(quota).collect())
         }
         .boxed()
     }

@@ -6,7 +6,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate::{Client, ErrorKind, Transaction};
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
 use quorate_subtree::{BatchLimits, Mode, Node, Outcome, Quota, Reader, Writer};
@@ -28,13 +27,9 @@ pub struct Session {
 }
 
 impl Session {
-    pub(super) async fn new(
-        client: Client,
-        cluster_version: ClusterVersion,
-        quotas: Option<Quotas>,
-    ) -> Result<Session> {
+    pub(super) async fn new(client: Client, quotas: Option<Quotas>) -> Result<Session> {
         let identities = client.identities().await.map_err(|error| Error::from_client(&error, ""))?;
-        Ok(Session { client: Mutex::new(client), mode: Mode::Client { identities, cluster_version }, quotas })
+        Ok(Session { client: Mutex::new(client), mode: Mode::Client { identities }, quotas })
     }
 
     /// Opens a new session if the old one has expired.

@@ -150,7 +150,7 @@ impl Cluster {
     pub fn connect<'a>(&'a self, is_admin: bool, hook: Hook<'a>) -> Connection<'a> {
         let mode = match is_admin {
             true => Mode::Bulk { zxid: Zxid(self.0.lock().zxid().0 + 1), time: Timestamp(1_000) },
-            false => Mode::Client { identities: ann(), cluster_version: NEWEST_VERSION },
+            false => Mode::Client { identities: ann() },
         };
         Connection { cluster: self, walk: Walk(Client(self)), mode, hook }
     }

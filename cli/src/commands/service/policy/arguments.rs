@@ -83,7 +83,7 @@ pub struct PolicyArguments {
     ring_points: Option<(u64, u64)>,
     /// Points on the ring for each unit of weight. A fixed number keeps an instance's points independent of the
     /// others' weights. `current` fixes the present number, and is the default when --balancing changes to
-    /// ring-hash. `auto` follows the average weight, as SDKs up to 0.3.0 always do.
+    /// ring-hash. `auto` follows the average weight.
     #[arg(long, value_name = "NUMBER|current|auto", value_parser = parse_points_per_weight)]
     pub(super) points_per_weight: Option<PointsPerWeight>,
     /// What the ring hashes to place an instance. With `id`, an instance keeps its keys when it restarts at another
@@ -95,7 +95,7 @@ pub struct PolicyArguments {
     #[arg(long, value_name = "true|false")]
     pub(super) key_failover: Option<bool>,
     /// Use all instances when the share of usable ones falls below this threshold, in thousandths.
-    #[arg(long, alias = "panic", value_name = "PERMILLE")]
+    #[arg(long, value_name = "PERMILLE")]
     panic_threshold: Option<u32>,
     /// Remove the policy, so that the default applies again.
     #[arg(long)]

@@ -132,27 +132,7 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
     write(context, service, Some(new.changes_since(&old)), old.version).await?;
     let stored = read(context, service).await?;
     notes::print_after_change(context, arguments, &old, &stored).await;
-    check_stored(arguments, &new, &stored)
-}
-
-/// Fails if a part of the policy was not stored. A member of an earlier release ignores the parts that it does not know.
-fn check_stored(arguments: &PolicyArguments, sent: &Current, stored: &Current) -> Outcome {
-    let has_key_options = arguments.key_failover.is_some() || arguments.points_per_weight.is_some();
-    let missing = if has_key_options && sent.keys != stored.keys && stored.keys == KeyOptions::default() {
-        "--key-failover and --points-per-weight were"
-    } else if arguments.ring_key.is_some_and(|ring_key| ring_key != stored.keys.ring_key) {
-        "--ring-key was"
-    } else if sent.identity.is_some() && stored.identity.is_none() {
-        "the identity was"
-    } else if !sent.routes.is_empty() && stored.routes.is_empty() {
-        "the routes were"
-    } else {
-        return Ok(());
-    };
-    Err(Failure::other(format!(
-        "{missing} not stored, because a member runs an older release; upgrade all members, then run: quorate cluster \
-         upgrade"
-    )))
+    Ok(())
 }
 
 /// Warns that an identity or a keyed policy is not exported with its service, and prints the command that copies it.

@@ -1,6 +1,6 @@
 //! The notes on how clients treat a policy, and the choice of those that a change prints.
 
-use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER, GRPC_SPLIT};
+use quorate_core::registry::ownership::{GRPC_FAILOVER, GRPC_SPLIT};
 use quorate_core::registry::{RingKey, ServiceName};
 use quorate_core::text::escape;
 use quorate_proto::v1;
@@ -11,8 +11,6 @@ use crate::commands::ring;
 use crate::commands::xds::clients;
 use crate::context::Context;
 use crate::output::Output;
-
-const OLDER_SDK: &str = "older SDK";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Note {
@@ -27,15 +25,8 @@ impl Note {
         Note { client, text: text.into(), is_warning: false }
     }
 
-    fn fixed_points() -> Note {
-        let text = "the points per weight are now fixed, which SDKs up to 0.3.0 ignore; if you use those with unequal \
-                    weights, set --points-per-weight auto";
-        Note::new(Some(OLDER_SDK), text)
-    }
-
     fn of_warning(warning: &v1::OwnershipWarning) -> Note {
-        let client = (warning.cause == Cause::OlderReleases.name()).then_some(OLDER_SDK);
-        Note { client, text: warning.message.clone(), is_warning: true }
+        Note { client: None, text: warning.message.clone(), is_warning: true }
     }
 
     fn print(&self, output: &Output) {
@@ -74,9 +65,6 @@ pub(super) async fn print_after_change(
     stored: &Current,
 ) {
     let mut notes = of_policy(stored);
-    if stored.keys.points_per_weight != old.keys.points_per_weight && arguments.points_per_weight.is_none() {
-        notes.push(Note::fixed_points());
-    }
     notes.extend(stored.warnings.iter().map(Note::of_warning));
     if arguments.all_notes {
         return notes.iter().for_each(|note| note.print(&context.output));
@@ -98,8 +86,6 @@ pub(super) async fn warn_of_ring_key(context: &mut Context, service: &ServiceNam
     }
     let listed = clients::list(context).await;
     let output = &context.output;
-    output
-        .warn("SDKs up to 0.6.0 keep hashing addresses: upgrade the callers and the holders of shards first");
     for client in listed.iter().flat_map(|listed| &listed.clients) {
         if client.services_without_id_hashing.contains(&service.to_string()) {
             let name = format!("{} ({})", escape(&client.node), escape(&client.program));
