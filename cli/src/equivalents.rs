@@ -107,6 +107,5 @@ fn fill(template: &str, values: &BTreeMap<&str, String>) -> String {
 }
 
 fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "/_-.:,=@".contains(c));
-    if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    shlex::try_quote(word).expect("arguments have no NUL").into()
 }

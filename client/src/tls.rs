@@ -148,7 +148,10 @@ mod files {
     use std::error::Error as StdError;
     use std::path::{Path, PathBuf};
 
+    use quorate_core::text::decode;
     use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
     use rustls::{CertificateError, Error as TlsError};
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -185,12 +188,6 @@ mod files {
         pub fn ca_certificate(mut self, path: impl Into<PathBuf>) -> TlsFiles {
             self.ca_certificate = Some(path.into());
             self
-        }
-
-        /// The former name of [`TlsFiles::ca_certificate`].
-        #[deprecated(since = "0.3.0", note = "renamed to `ca_certificate`")]
-        pub fn authority(self, path: impl Into<PathBuf>) -> TlsFiles {
-            self.ca_certificate(path)
         }
 
         /// Sets the client certificate and its private key, for mutual TLS.
@@ -231,32 +228,18 @@ mod files {
         let bad =
             |reason: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {reason}", path.display()));
         let contents = std::fs::read(path).map_err(|error| bad(&error))?;
-        match sections(&contents) {
-            Some(text) if text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") => Ok(text),
-            Some(_) => Err(bad(&diagnose(&path.display().to_string(), &contents, label))),
-            None => Err(bad(&"is a damaged PEM file: a section lacks its BEGIN or END line")),
-        }
+        let usable = decode(&contents).ok().filter(|text| {
+            text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") && is_intact(text)
+        });
+        usable.ok_or_else(|| bad(&diagnose(&path.display().to_string(), &contents, label)))
     }
 
-    /// Returns a file's PEM sections in the strict form that tonic needs, or `None` if one is incomplete. tonic
-    /// skips a section that is indented, or follows a byte-order mark or a missing line break.
-    fn sections(contents: &[u8]) -> Option<String> {
-        // Sections are ASCII, so dropping all other bytes decodes UTF-16 too, even in part of a file.
-        let text: String =
-            contents.iter().filter(|byte| matches!(byte, 1..0x80)).map(|byte| char::from(*byte)).collect();
-        let lines: Vec<&str> = text
-            .split(['\r', '\n'])
-            .map(str::trim)
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-            .collect();
-        let text = lines.join("\n");
-        let section = |rest: &str| {
-            let (label, rest) = rest.split_once("-----")?;
-            let (body, _) = rest.split_once(&format!("-----END {label}-----"))?;
-            Some(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", body.trim()))
-        };
-        let sections: Vec<String> = text.split("-----BEGIN ").skip(1).map(section).collect::<Option<_>>()?;
-        (sections.len() == text.matches("-----END ").count()).then(|| sections.concat())
+    /// Returns whether the PEM parser reads every section. It silently skips one whose BEGIN does not start a line.
+    fn is_intact(text: &str) -> bool {
+        let lines = || text.lines().filter(|line| !line.starts_with('#'));
+        let begins = lines().filter(|line| line.starts_with("-----BEGIN ")).count();
+        begins == lines().filter(|line| line.contains("-----END ")).count()
+            && CertificateDer::pem_slice_iter(text.as_bytes()).all(|section| section.is_ok())
     }
 
     /// Returns a readable explanation if `error` is a TLS error, or an `io::Error` that wraps one.

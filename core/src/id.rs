@@ -53,34 +53,14 @@ impl WriteNumber {
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// Formats the time in UTC, such as "2026-11-21 08:46:54".
+    /// Formats the time in UTC, such as "2026-11-21 08:46:54". An import can store a time beyond the year 9999, which
+    /// stays a number.
     pub fn in_utc(self) -> String {
-        let seconds = self.0.div_euclid(1000);
-        let (days, within) = (seconds.div_euclid(86400), seconds.rem_euclid(86400));
-        let (year, month, day) = date(days);
-        format!(
-            "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}",
-            within / 3600,
-            within % 3600 / 60,
-            within % 60
-        )
+        match jiff::Timestamp::from_millisecond(self.0) {
+            Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+            Err(_) => format!("{} ms", self.0),
+        }
     }
-}
-
-/// Converts days since 1970-01-01 to a Gregorian (year, month, day). The calculation uses 400-year cycles of
-/// years that start in March, so that the leap day is the last day of a year.
-fn date(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let cycle = days.div_euclid(146_097);
-    let day_of_cycle = days.rem_euclid(146_097);
-    let year_of_cycle =
-        (day_of_cycle - day_of_cycle / 1460 + day_of_cycle / 36_524 - day_of_cycle / 146_096) / 365;
-    let day_of_year = day_of_cycle - (365 * year_of_cycle + year_of_cycle / 4 - year_of_cycle / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = cycle * 400 + year_of_cycle + i64::from(month <= 2);
-    (year, month, day)
 }
 
 /// The position of a watch event in the total order of events. One transaction can cause many events, so a

@@ -72,17 +72,14 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
         if script.read_until(b'\n', &mut bytes)? == 0 {
             break;
         }
-        let is_utf16 = matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, ..]);
+        let is_utf16 = matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
         if number == 1 && is_utf16 {
             // In UTF-16 a newline takes two bytes, so the script cannot be read line by line here. Read the
             // rest and decode it as a whole.
             script.read_to_end(&mut bytes)?;
         }
-        let wrong = |error: TextError| match error {
-            TextError::NotUtf8 { byte, .. } => TextError::NotUtf8 { line: number, byte },
-            error => error,
-        };
-        let text = decode(&bytes).map_err(|error| Failure::usage(wrong(error).to_string()))?;
+        let wrong = |error: TextError| TextError { line: number - 1 + error.line }.to_string();
+        let text = decode(&bytes).map_err(|error| Failure::usage(wrong(error)))?;
         if !text.lines().all(|line| run(line.to_owned())) {
             break;
         }
@@ -140,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_accept_any_encoding_and_line_ending() {
+    fn scripts_may_have_a_byte_order_mark_and_any_line_ending() {
         let script = "set /a 1\n\nget /a\n";
         let utf16: Vec<u8> =
             "\u{feff}".encode_utf16().chain(script.encode_utf16()).flat_map(u16::to_le_bytes).collect();

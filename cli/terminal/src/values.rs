@@ -19,25 +19,17 @@ use quorate_core::text::{HostPort, decode};
 
 use crate::failure::Failure;
 
-/// Parses a duration such as "500ms", "30s", "5m", "2h" or "1d". A number without a unit is rejected as
-/// ambiguous.
+/// Parses a duration such as "500ms", "30s", "1h30m" or "1d". A number without a unit is rejected as ambiguous.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    if number.is_empty() {
-        return Err("expected a number and a unit, such as 500ms, 30s, 5m, 2h or 1d".into());
+    if text.parse::<u64>().is_ok() {
+        return Err(format!("{text} needs a unit: use {text}s, {text}ms or {text}m"));
     }
-    let number: u64 = number.parse().map_err(|_| "the duration is too large".to_string())?;
-    let unit_ms: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        "" => return Err(format!("{text} needs a unit: use {text}s, {text}ms or {text}m")),
-        _ => return Err(format!("unknown unit {unit:?}: use ms, s, m, h or d")),
-    };
-    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| "the duration is too large".into())
+    // The library takes M for months, and panics on a long sum that is just too large.
+    let parsed = (!text.contains('M') && text.len() <= 20).then(|| humantime::parse_duration(text).ok());
+    // Requests have whole milliseconds, in which a shorter duration would be 0.
+    let fits =
+        |duration: &Duration| u64::try_from(duration.as_millis()).map(Duration::from_millis) == Ok(*duration);
+    parsed.flatten().filter(fits).ok_or("expected a duration, such as 500ms, 30s, 5m, 1h30m or 1d".into())
 }
 
 /// Converts a duration to the milliseconds of a request's field, saturating at the maximum.
@@ -111,7 +103,7 @@ impl ValueArguments {
     }
 }
 
-/// Reads a text file, accepting any encoding and line endings that [`decode`] supports.
+/// Reads a text file, as [`decode`] does.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let wrong = |problem: &dyn std::fmt::Display| {
         Failure::usage(format!("cannot read {}: {problem}", path.display()))
@@ -297,12 +289,19 @@ mod tests {
 
     #[test]
     fn durations_have_units() {
-        for (text, ms) in
-            [("500ms", 500), ("30s", 30_000), ("5m", 300_000), ("2h", 7_200_000), ("1d", 86_400_000)]
-        {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("30s", 30_000),
+            ("5m", 300_000),
+            ("1h30m", 5_400_000),
+            ("1.5s", 1_500),
+            ("1d", 86_400_000),
+        ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "s", "30", "-3s", "3x", "1.5s", "99999999999999999999s", "18446744073709551615d"] {
+        for text in
+            ["", "s", "30", "-3s", "3x", "1M", "1us", "18446744073709551615s1000ms", "9999999999999999999s"]
+        {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }

@@ -1,6 +1,7 @@
 //! Applies session operations (open, attach and close), and enforces the order of a session's writes.
 
 use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq;
 
 use super::transaction::Transaction;
 use super::{CommandOutcome, Executed, SessionView, State};
@@ -30,13 +31,7 @@ impl State {
 
     /// Returns whether `password` is the session's password. The comparison takes constant time.
     pub fn check_password(&self, id: SessionId, password: &[u8; 16]) -> bool {
-        match self.sessions.get(&id) {
-            Some(session) => {
-                let pairs = session.password.iter().zip(password);
-                pairs.fold(0, |differing, (own, given)| differing | (own ^ given)) == 0
-            }
-            None => false,
-        }
+        self.sessions.get(&id).is_some_and(|session| session.password.ct_eq(password).into())
     }
 
     /// Returns the cached replies to the session's writes whose sequence numbers are greater than `after`. A

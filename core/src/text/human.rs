@@ -2,19 +2,7 @@
 
 /// Formats a size in binary units, such as "512 B", "1.5 KiB" or "3.0 MiB".
 pub fn size(bytes: u64) -> String {
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64;
-    let mut unit = "B";
-    for next in ["KiB", "MiB", "GiB", "TiB"] {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        unit = next;
-    }
-    format!("{value:.1} {unit}")
+    bytesize::ByteSize(bytes).display().iec().to_string()
 }
 
 /// Formats a duration given in milliseconds, such as "250 ms", "4.0 s", "3m 20s", "5h 3m" or "12d 4h".
@@ -31,12 +19,7 @@ pub fn duration(ms: u64) -> String {
 
 /// Formats bytes as lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().copied().flat_map(hex_digits).collect()
-}
-
-/// Returns a byte's two lowercase hexadecimal digits. It allocates nothing, because a value may have millions of bytes.
-pub fn hex_digits(byte: u8) -> [char; 2] {
-    [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+    hex::encode(bytes)
 }
 
 /// Returns the message of the innermost error, for libraries whose outer errors name only their own steps.

@@ -1,5 +1,5 @@
 //! Handles untrusted text: escapes it for terminals and logs, and decodes text files that may have a byte-order
-//! mark, UTF-16 encoding, or any style of line ending.
+//! mark and any style of line ending.
 
 mod host_port;
 pub mod human;
@@ -8,6 +8,7 @@ mod secrets;
 
 use std::borrow::Cow;
 
+use encoding_rs::UTF_8;
 use thiserror::Error;
 
 pub use self::host_port::HostPort;
@@ -62,70 +63,36 @@ pub fn escape_json(json: String) -> String {
     escaped
 }
 
-/// Why a file cannot be decoded as text.
+/// A file is not text in a supported encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum TextError {
-    /// The file is not valid UTF-8. Usually it is Latin-1 or binary.
-    #[error("line {line} is not UTF-8 (byte 0x{byte:02x}): save the file as UTF-8")]
-    NotUtf8 {
-        /// The line number, starting at 1.
-        line: usize,
-        /// The first invalid byte.
-        byte: u8,
-    },
-    /// The file starts like UTF-16, but is not valid UTF-16.
-    #[error("the file looks like UTF-16, but is not valid UTF-16: save the file as UTF-8")]
-    BrokenUtf16,
-    /// The file starts with a UTF-32 byte-order mark.
-    #[error("UTF-32 is not supported: save the file as UTF-8")]
-    Utf32,
+#[error("line {line} is not UTF-8: save the file as UTF-8")]
+pub struct TextError {
+    /// The line number, starting at 1.
+    pub line: usize,
 }
 
-/// Decodes a text file, removes its byte-order mark, and normalises line endings to `\n`.
+/// Decodes a file that is UTF-8, or UTF-16 with a byte-order mark. Removes the mark, and normalises line endings to
+/// `\n`.
 ///
 /// # Errors
-/// [`TextError`] if the file is neither valid UTF-8 nor valid UTF-16.
+/// [`TextError`] for any other encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Utf32),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // A NUL in one of the first two bytes indicates UTF-16 without a byte-order mark.
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes))?.to_owned(),
-    };
-    Ok(normalize_line_endings(text))
-}
-
-/// Decodes like [`decode`], but falls back to Latin-1 if the file is not valid UTF-8. Use it for file formats
-/// that specify Latin-1 but are often saved as UTF-8.
-///
-/// # Errors
-/// The same as [`decode`], except that invalid UTF-8 is not an error.
-pub fn decode_latin1(bytes: &[u8]) -> Result<String, TextError> {
-    match decode(bytes) {
-        Err(TextError::NotUtf8 { .. }) => {
-            Ok(normalize_line_endings(bytes.iter().copied().map(char::from).collect()))
-        }
-        other => other,
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    let text = normalize_line_endings(text.into_owned());
+    // UTF-32, and UTF-16 without a mark, can be well-formed, but have NULs.
+    match text.find(|character| character == '\0' || is_malformed && character == char::REPLACEMENT_CHARACTER)
+    {
+        Some(offset) => Err(TextError { line: text[..offset].matches('\n').count() + 1 }),
+        None => Ok(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
-    str::from_utf8(bytes).map_err(|error| {
-        let (good, bad) = bytes.split_at(error.valid_up_to());
-        let line =
-            normalize_line_endings(String::from_utf8_lossy(good).into_owned()).matches('\n').count() + 1;
-        TextError::NotUtf8 { line, byte: bad.first().copied().unwrap_or_default() }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units = pairs.iter().map(|pair| unit(*pair));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or(TextError::BrokenUtf16)
+/// Decodes like [`decode`], but also accepts Latin-1, which Java specifies for properties.
+///
+/// # Errors
+/// [`TextError`] if the file has NULs.
+pub fn decode_latin1(bytes: &[u8]) -> Result<String, TextError> {
+    decode(bytes).or_else(|_| decode(encoding_rs::mem::decode_latin1(bytes).as_bytes()))
 }
 
 fn normalize_line_endings(text: String) -> String {
@@ -161,8 +128,6 @@ mod tests {
             text.replace('\n', "\r").into_bytes(),
             [b"\xff\xfe", &little[..]].concat(),
             [b"\xfe\xff", &big[..]].concat(),
-            little,
-            big,
         ] {
             assert_eq!(decode(&saved).as_deref(), Ok(text), "{saved:x?}");
         }
@@ -171,9 +136,12 @@ mod tests {
 
     #[test]
     fn invalid_encodings_are_diagnosed() {
-        assert_eq!(decode(b"a\r\nb\r\n\xe4"), Err(TextError::NotUtf8 { line: 3, byte: 0xe4 }));
-        assert_eq!(decode(b"\xff\xfea"), Err(TextError::BrokenUtf16));
-        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(TextError::Utf32));
+        assert_eq!(decode(b"a\r\nb\r\n\xe4"), Err(TextError { line: 3 }));
+        assert_eq!(decode("\u{fffd}".as_bytes()).as_deref(), Ok("\u{fffd}"));
+        for other in [&b"\xff\xfea"[..], b"\xff\xfe\0\0a\0\0\0", b"a\0b\0", b"\0a\0b"] {
+            assert_eq!(decode(other), Err(TextError { line: 1 }), "{other:x?}");
+        }
+        assert_eq!(decode_latin1(b"a\0=\0"), Err(TextError { line: 1 }));
         assert_eq!(decode_latin1(b"# gr\xfc\xdfe\ra=b\n").as_deref(), Ok("# grüße\na=b\n"));
     }
 }

@@ -8,7 +8,8 @@ pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 /// Explains why the file `name` has no PEM section with this `label`, and how to fix it. The result is
 /// meant to follow the file name in a message.
 pub fn diagnose(name: &str, contents: &[u8], label: &str) -> String {
-    let text = String::from_utf8_lossy(contents);
+    let decoded = super::decode(contents);
+    let text = decoded.as_deref().unwrap_or_default();
     let kind = if label == CERTIFICATE { "x509" } else { "pkey" };
     let kinds = text.split("-----BEGIN ").skip(1).filter_map(|rest| rest.split_once("-----"));
     let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
@@ -24,6 +25,7 @@ pub fn diagnose(name: &str, contents: &[u8], label: &str) -> String {
             "is a Java keystore, but PEM is required; convert it to PKCS12 with keytool -importkeystore, then run openssl pkcs12 -nodes"
                 .into()
         }
+        _ if let Err(error) = &decoded => format!("is not PEM text, because {error}"),
         _ if text.contains("ENCRYPTED") => {
             format!(
                 "is encrypted, which is not supported; decrypt it with openssl pkey -in {name} -out {name}.pem"
@@ -36,7 +38,9 @@ pub fn diagnose(name: &str, contents: &[u8], label: &str) -> String {
             Some(first) if !first.ends_with(label) => {
                 format!("contains no {}, but a {}", label.to_lowercase(), first.to_lowercase())
             }
-            Some(_) => "is a damaged PEM file: copy the file again from its source".into(),
+            Some(_) => {
+                "is a damaged PEM file: each BEGIN and END must start a line of its own, without indentation".into()
+            }
             None => format!("is not a PEM file: it has no -----BEGIN {label}----- line"),
         },
     }
@@ -58,6 +62,7 @@ mod tests {
             (b"-----BEGIN OPENSSH PRIVATE KEY-----\n", PRIVATE_KEY, "SSH"),
             (b"-----BEGIN CERTIFICATE-----\n", PRIVATE_KEY, "but a certificate"),
             (b"-----BEGIN CERTIFICATE-----\n", CERTIFICATE, "damaged"),
+            (b"-\0-\0", CERTIFICATE, "UTF-8"),
             (b"hello", CERTIFICATE, "is not a PEM file"),
         ] {
             let reason = diagnose("f", contents, label);

@@ -156,7 +156,7 @@ fn attribute(text: &str) -> Option<String> {
     let (_, oid, tag) = ENCODED.iter().find(|(known, oid, _)| name == *known || name == *oid)?;
     let der =
         yasna::construct_der(|out| out.write_tagged_implicit(*tag, |out| out.write_bytes(value.as_bytes())));
-    Some(format!("{oid}=#{}", der.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
+    Some(format!("{oid}=#{}", quorate_core::text::human::hex(&der)))
 }
 
 /// Removes quotes, and resolves `\,`, `\C3` and `\xC3`.

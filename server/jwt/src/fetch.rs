@@ -6,20 +6,15 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
-use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Limited};
-use hyper_util::rt::TokioIo;
-use quorate_runtime::tasks::TaskGuard;
+use http::header::ACCEPT;
+use http::{StatusCode, Uri};
+use quorate_core::text::human::root_cause;
 use quorate_runtime::threads::blocking_io;
-use quorate_transport::connect::connect_any;
+use reqwest::redirect::Policy;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::lookup_host;
-use tokio_rustls::TlsConnector;
 
 use crate::settings::{IssuerSettings, read_text};
 use crate::token::quote;
@@ -28,11 +23,6 @@ use crate::token::quote;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// A plaintext or TLS connection.
-trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 /// Returns the document that holds the issuer's keys.
 pub(crate) async fn key_set(settings: &IssuerSettings) -> Result<Vec<u8>, String> {
@@ -77,48 +67,45 @@ fn host(url: &Uri) -> &str {
 }
 
 async fn get(url: &str, settings: &IssuerSettings) -> Result<Vec<u8>, String> {
-    send(&parse_url(url)?, settings).await.map_err(|error| format!("{url}: {error}"))
+    send(&parse_url(url)?, settings).await.map_err(|error| format!("{url}: {}", root_cause(&*error)))
 }
 
 /// Sends one request. The token and the CAs are read for each, because Kubernetes renews them.
 async fn send(url: &Uri, settings: &IssuerSettings) -> Result<Vec<u8>, Failure> {
-    let mut request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
-        .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
-        .header(ACCEPT, "application/json, application/jwk-set+json")
-        .header(USER_AGENT, "quorate");
+    let client = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls(settings).await?)
+        .redirect(Policy::none())
+        .no_proxy()
+        .user_agent("quorate")
+        .build()?;
+    let mut request =
+        client.get(url.to_string()).header(ACCEPT, "application/json, application/jwk-set+json");
     if let Some(path) = settings.token_file.clone() {
-        let token = blocking_io(move || read_text(&path)).await?;
-        request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        request = request.bearer_auth(blocking_io(move || read_text(&path)).await?.trim());
     }
-    let stream = TokioIo::new(connect(url, settings).await?);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-    // The response reports the connection's errors.
-    let _connection = TaskGuard::spawn("JWT key fetch", async { drop(connection.await) });
-    let response = sender.send_request(request.body(String::new())?).await?;
+    let mut response = request.send().await?;
     if response.status() != StatusCode::OK {
         return Err(format!("HTTP {}", response.status()).into());
     }
-    Ok(Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes().into())
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend(chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(format!("the response exceeds the length limit of {RESPONSE_BYTES_MAX} bytes").into());
+        }
+    }
+    Ok(body)
 }
 
-async fn connect(url: &Uri, settings: &IssuerSettings) -> Result<Box<dyn Connection>, Failure> {
-    let is_tls = url.scheme_str() == Some("https");
-    let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    let addresses = Vec::from_iter(lookup_host((host(url).to_owned(), port)).await?);
-    let stream = connect_any(addresses).await?;
-    if !is_tls {
-        return Ok(Box::new(stream));
-    }
+async fn tls(settings: &IssuerSettings) -> Result<ClientConfig, Failure> {
     let certificates = match settings.ca_file.clone() {
         Some(path) => blocking_io(move || read_cas(&path)).await?,
         None => blocking_io(|| rustls_native_certs::load_native_certs().certs).await,
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
-    let configuration = ClientConfig::builder_with_provider(Arc::new(quorate_transport::crypto_provider()))
+    Ok(ClientConfig::builder_with_provider(Arc::new(quorate_transport::crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
-        .with_no_client_auth();
-    let name = ServerName::try_from(host(url).to_owned())?;
-    Ok(Box::new(TlsConnector::from(Arc::new(configuration)).connect(name, stream).await?))
+        .with_no_client_auth())
 }

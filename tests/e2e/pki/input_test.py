@@ -61,10 +61,16 @@ class TestInput(Fixture):
     def test_the_client_reads_every_certificate_of_a_joined_file(self) -> None:
         self.start_cluster(1, "web")
         parts = [(self.directory / ca / "ca.pem").read_text().strip() for ca in ("clients", "members")]
+        sync = "quorate --tls-ca joined --tls-cert clients/web.pem --tls-key clients/web-key.pem sync"
         for encoding in ("ascii", "utf-8-sig", "utf-16"):
-            joined = b"".join(part.replace("\n", "\r\n  ").encode(encoding) for part in parts)
-            (self.directory / "joined").write_bytes(joined)
-            self.sh("quorate --tls-ca joined --tls-cert clients/web.pem --tls-key clients/web-key.pem sync")
+            (self.directory / "joined").write_text("\n".join(parts), encoding=encoding, newline="\r\n")
+            self.sh(sync)
+        # The parser would skip the second certificate.
+        for separator in ("", "\n  ", "\n\ufeff"):
+            (self.directory / "joined").write_text(separator.join(parts), encoding="utf-8")
+            code, output = self.attempt(sync)
+            assert code == 2
+            assert "joined: is a damaged PEM file" in output
 
     def test_the_client_blames_a_wrong_ca_even_if_it_has_the_right_name(self) -> None:
         self.start_cluster(1, "web")

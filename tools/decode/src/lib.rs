@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
-use quorate_core::text::human::hex_digits;
+use quorate_core::text::human::hex;
 use quorate_core::text::{self, escape_bytes};
 use thiserror::Error;
 
@@ -183,8 +183,8 @@ pub fn name(path: &str) -> Cow<'_, str> {
 pub fn hex_dump(data: &[u8]) -> String {
     let mut dump = String::new();
     for (number, line) in data.chunks(16).enumerate() {
-        let digits =
-            String::from_iter(line.iter().flat_map(|byte| hex_digits(*byte).into_iter().chain([' '])));
+        let digits = hex(line);
+        let digits = Vec::from_iter((0..line.len()).map(|index| &digits[2 * index..][..2])).join(" ");
         let printable = |byte: &u8| if (b' '..=b'~').contains(byte) { char::from(*byte) } else { '.' };
         let letters = String::from_iter(line.iter().map(printable));
         dump += &format!("{:06x}  {digits:<48} {letters}\n", number * 16);

@@ -59,7 +59,6 @@ fn files_as_editors_save_them_are_read_like_clean_ones() {
         ("byte-order mark", marked.clone().into_bytes()),
         ("UTF-16LE", utf16(&marked, u16::to_le_bytes)),
         ("UTF-16BE", utf16(&marked, u16::to_be_bytes)),
-        ("UTF-16 without a mark", utf16(CLEAN, u16::to_le_bytes)),
         ("no final newline", CLEAN.trim_end().into()),
         ("blank lines", format!("\n \t{}\n\n", CLEAN.replace('\n', " \n\n")).into_bytes()),
         ("indented", format!("{document:#}").into_bytes()),
@@ -75,7 +74,7 @@ fn a_character_may_span_two_reads() {
     for padding in ["", " "] {
         let value = "😀".repeat(40_000);
         let text = format!("{padding}{{\"nodes\":[{{\"path\":\"\",\"value\":\"{value}\"}}]}}");
-        for bytes in [utf16(&text, u16::to_le_bytes), text.into_bytes()] {
+        for bytes in [utf16(&format!("\u{feff}{text}"), u16::to_le_bytes), text.into_bytes()] {
             assert_eq!(read(&bytes).expect("valid")[0].image.data.as_deref(), Some(value.as_bytes()));
         }
     }
@@ -116,6 +115,9 @@ fn the_error_for_a_malformed_file_names_its_line() {
     }
     let latin1 = Vec::from_iter(CLEAN.chars().map(|character| u8::try_from(character).unwrap_or(b'?')));
     assert!(read(&latin1).expect_err("Latin-1").detail.contains("line 2: the text is not UTF-8"));
+    for unmarked in [utf16(CLEAN, u16::to_le_bytes), utf16(CLEAN, u16::to_be_bytes)] {
+        assert!(read(&unmarked).expect_err("UTF-16").detail.contains("line 1: the text is not UTF-8"));
+    }
 }
 
 #[test]

@@ -1,17 +1,20 @@
 //! The conditions of `quorate find` on names and values. They match what is stored and, except for `--name`, what that
 //! decodes to.
 
+use std::convert::Infallible;
+
 use clap::Args;
 use quorate_decode::Searched;
 use regex_lite::Regex;
+use wildmatch::WildMatch;
 
 use super::field::Field;
 
 #[derive(Args, Debug)]
 pub struct ContentArguments {
     /// The whole stored name matches this pattern, in which * is any text and ? any character.
-    #[arg(long, value_name = "PATTERN")]
-    name: Option<String>,
+    #[arg(long, value_name = "PATTERN", value_parser = |text: &str| Ok::<_, Infallible>(WildMatch::new(text)))]
+    name: Option<WildMatch>,
     /// A part of the stored or the decoded name matches this regular expression.
     #[arg(long, value_name = "REGEX")]
     name_regex: Option<Regex>,
@@ -54,7 +57,7 @@ impl ContentArguments {
         let in_name = |test: &dyn Fn(&str) -> bool| test(name) || decoded_name != name && test(&decoded_name);
         let in_value = |test: &dyn Fn(&str) -> bool| value.find(|data| test(data).then_some(())).is_some();
         // Scripts delete what `--name` selects, so it must not select more than the stored names.
-        self.name.as_ref().is_none_or(|pattern| is_match(pattern, name))
+        self.name.as_ref().is_none_or(|pattern| pattern.matches(name))
             && self.name_regex.as_ref().is_none_or(|regex| in_name(&|name| regex.is_match(name)))
             && self.value.as_ref().is_none_or(|text| in_value(&|data| data.contains(text)))
             && self.value_regex.as_ref().is_none_or(|regex| in_value(&|data| regex.is_match(data)))
@@ -91,25 +94,4 @@ fn parse_condition(text: &str) -> Result<Condition, &'static str> {
         );
     }
     Ok(Condition { field: Field::from(field), value, is_negated: negated.is_some() })
-}
-
-/// Returns whether `name` matches a pattern with `*` and `?`.
-fn is_match(pattern: &str, name: &str) -> bool {
-    let (mut pattern, mut name, mut retry) = (pattern.chars(), name.chars(), None);
-    loop {
-        let unmatched = name.clone();
-        match (pattern.next(), name.next()) {
-            (None, None) => return true,
-            (Some('*'), _) => (retry, name) = (Some((pattern.clone(), unmatched.clone())), unmatched),
-            (Some(wanted), Some(found)) if wanted == '?' || wanted == found => {}
-            // Let the last star take one more character.
-            _ => match &mut retry {
-                Some((rest, from)) if !from.as_str().is_empty() => {
-                    from.next();
-                    (pattern, name) = (rest.clone(), from.clone());
-                }
-                _ => return false,
-            },
-        }
-    }
 }

@@ -1,12 +1,13 @@
 //! `quorate tls renew`: replaces certificates with new ones that have the same names.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_ca::Pair;
+use tempfile::NamedTempFile;
 
 use super::{FilesJson, directory, load_ca};
 use crate::failure::{Failure, Outcome};
@@ -101,24 +102,21 @@ fn install(FilesJson { certificate, key, .. }: &FilesJson, old: &str, pair: &Pai
         stage(path, contents)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     });
-    staged
-        .collect::<io::Result<Vec<_>>>()?
-        .into_iter()
-        .try_for_each(|(partial, path)| fs::rename(partial, path))
+    for (replacement, path) in staged.collect::<io::Result<Vec<_>>>()? {
+        replacement.persist(path)?;
+    }
+    Ok(())
 }
 
-/// Writes the replacement of a file beside it, with the same owner and mode. Returns both paths.
-fn stage(path: &Path, contents: &str) -> io::Result<(PathBuf, PathBuf)> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.into());
-    let partial = path.with_added_extension("partial");
-    // An interrupted run may have left the file. If it cannot be removed, creating it fails.
-    let _ = fs::remove_file(&partial);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
+/// Writes the replacement of a file beside it, with the same owner and mode. Also returns the path without links.
+fn stage(path: &Path, contents: &str) -> io::Result<(NamedTempFile, PathBuf)> {
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
     if let Ok(old) = fs::metadata(&path) {
         fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        file.set_permissions(old.permissions())?;
+        file.as_file().set_permissions(old.permissions())?;
     }
     file.write_all(contents.as_bytes())?;
-    file.sync_all()?;
-    Ok((partial, path))
+    file.as_file().sync_all()?;
+    Ok((file, path))
 }

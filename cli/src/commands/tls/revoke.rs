@@ -1,5 +1,8 @@
 //! `quorate tls revoke`: adds certificates and their predecessors to a CA's revocation list.
 
+use std::fs::Permissions;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -62,11 +65,8 @@ pub fn run(arguments: RevokeArguments, output: &Output) -> Outcome {
             }
         }
     }
-    // Replace the file in one step, because members may be reading it.
-    let partial = arguments.dir.join("crl.pem.partial");
-    std::fs::write(&partial, &list)?;
-    std::fs::File::open(&partial)?.sync_all()?;
-    std::fs::rename(&partial, &path)?;
+    replace(&arguments.dir, &path, &list)
+        .map_err(|error| Failure::other(format!("cannot write {}: {error}", path.display())))?;
     // The list is in place, so a script must go on to distribute it, and further failures are only warnings.
     if let Err(error) = std::fs::File::open(&arguments.dir).and_then(|directory| directory.sync_all()) {
         output.warn(&format!(
@@ -104,5 +104,15 @@ fn warn_of_successors(directory: &Path, revoked: &[PathBuf], list: &str, output:
         output
             .warn(&format!("a revoked certificate has been renewed, and its successor stays valid {remedy}"));
     }
+    Ok(())
+}
+
+/// Replaces the list in one step, because members may be reading it.
+fn replace(directory: &Path, path: &Path, list: &str) -> io::Result<()> {
+    let mut file =
+        tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(directory)?;
+    file.write_all(list.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
     Ok(())
 }

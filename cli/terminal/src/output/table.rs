@@ -1,14 +1,18 @@
 //! Renders tables with a dimmed header, columns sized to their widest cell, and right-aligned numbers.
 
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 use unicode_width::UnicodeWidthStr;
 
 use super::human::line;
 use super::style::Style;
 
 /// A column is never narrowed to less, so that ids and addresses stay whole.
-const WRAPPED_WIDTH_MIN: usize = 24;
+const WRAPPED_WIDTH_MIN: u16 = 24;
 
-/// A table cell. Its colour is applied after padding, and control characters are escaped.
+/// The spaces between two columns.
+const GAP: u16 = 2;
+
+/// A table cell, whose control characters are escaped.
 #[derive(Clone, Debug)]
 pub struct Cell {
     text: String,
@@ -60,75 +64,27 @@ impl Table {
     }
 
     pub fn render(&self, style: &Style) -> String {
-        let mut widths: Vec<usize> = self.header.iter().map(|title| title.width()).collect();
-        for row in &self.rows {
-            for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.text.width());
+        let mut table = comfy_table::Table::new();
+        table.load_style(presets::NOTHING).set_header(self.header.iter().map(|title| style.dim(title)));
+        table.add_rows(self.rows.iter().map(|row| row.iter().map(|cell| (cell.paint)(style, &cell.text))));
+        // In a terminal, one long cell must not widen every row, so it continues on further lines.
+        let wraps = table.width().is_some_and(|width| width > 0);
+        if wraps {
+            table.set_content_arrangement(ContentArrangement::Dynamic);
+        }
+        let widths = table.column_max_content_widths();
+        for (index, (column, width)) in table.column_iter_mut().zip(widths).enumerate() {
+            column.set_padding((if index == 0 { 0 } else { GAP }, 0));
+            if wraps {
+                let narrowest = width.min(WRAPPED_WIDTH_MIN) + column.padding_width();
+                column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(narrowest)));
+            }
+            if self.rows.first().is_some_and(|row| row[index].is_right) {
+                column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        // One long cell must not widen every row, so it continues on further lines.
-        if let Ok(terminal) = rustix::termios::tcgetwinsize(std::io::stdout())
-            && terminal.ws_col > 0
-        {
-            let excess = widths
-                .iter()
-                .map(|width| width + 2)
-                .sum::<usize>()
-                .saturating_sub(usize::from(terminal.ws_col) + 2);
-            if let Some(widest) = widths.iter_mut().max().filter(|width| **width > WRAPPED_WIDTH_MIN) {
-                *widest = widest.saturating_sub(excess).max(WRAPPED_WIDTH_MIN);
-            }
-        }
-        let is_right: Vec<bool> = (0..widths.len())
-            .map(|column| self.rows.first().is_some_and(|row| row[column].is_right))
-            .collect();
-        let mut lines = String::new();
-        let titles = self.header.iter().zip(&widths).zip(&is_right);
-        push_line(&mut lines, titles.map(|((title, width), right)| style.dim(&pad(title, *width, *right))));
-        for row in &self.rows {
-            let mut rests: Vec<&str> = row.iter().map(|cell| cell.text.as_str()).collect();
-            loop {
-                let cells = row.iter().zip(&widths).zip(&mut rests);
-                push_line(
-                    &mut lines,
-                    cells.map(|((cell, width), rest)| {
-                        (cell.paint)(style, &pad(take_line(rest, *width), *width, cell.is_right))
-                    }),
-                );
-                if rests.iter().all(|rest| rest.is_empty()) {
-                    break;
-                }
-            }
-        }
-        lines
+        table.trim_fmt() + "\n"
     }
-}
-
-/// Removes from `text` as much as fits into `width`, if possible up to a space, and returns it.
-fn take_line<'a>(text: &mut &'a str, width: usize) -> &'a str {
-    if text.width() <= width {
-        return std::mem::take(text);
-    }
-    let end = text
-        .char_indices()
-        .map(|(end, _)| end)
-        .take_while(|end| text[..*end].width() <= width)
-        .last()
-        .unwrap_or(0);
-    let (line, rest) = text.split_at(text[..end].rfind(' ').map_or(end, |space| space + 1));
-    *text = rest;
-    line
-}
-
-fn push_line(lines: &mut String, cells: impl Iterator<Item = String>) {
-    let line = cells.collect::<Vec<String>>().join("  ");
-    lines.push_str(line.trim_end());
-    lines.push('\n');
-}
-
-fn pad(text: &str, width: usize, is_right: bool) -> String {
-    let blanks = " ".repeat(width.saturating_sub(text.width()));
-    if is_right { format!("{blanks}{text}") } else { format!("{text}{blanks}") }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quorate_core::registry::{HttpProbe, ProbeTls};
 use quorate_discovery::checks::ProbeResult;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
-use tonic::transport::Uri;
+use url::{Position, Url};
 
 use super::{Host, NetworkProber, host_of};
 
@@ -182,45 +182,21 @@ async fn read_head(
 /// Resolves the `Location` header of a redirect against the previous target, `from`. Returns `None` if it is
 /// not a valid HTTP URL.
 fn follow(from: &Location, location: &str) -> Option<Location> {
-    let own = if from.is_tls { "https" } else { "http" };
-    let location = location.split('#').next().unwrap_or_default();
-    let path = from.path.split('?').next().unwrap_or_default();
-    let is_absolute = location.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?']));
-    let on_same_host = |path: String| {
-        let is_valid = path.parse::<Uri>().is_ok();
-        is_valid.then(|| Location { path, ..from.clone() })
-    };
-    let uri: Uri = match location.as_bytes() {
-        [b'/', b'/', ..] => format!("{own}:{location}").parse().ok()?,
-        [b'/', ..] => return on_same_host(location.into()),
-        [b'?', ..] | [] => return on_same_host(format!("{path}{location}")),
-        _ if is_absolute => location.parse().ok()?,
-        _ => {
-            return on_same_host(format!(
-                "{}/{location}",
-                path.rsplit_once('/').map_or("", |(parent, _)| parent)
-            ));
-        }
-    };
-    let is_tls = match uri.scheme_str()? {
-        "https" => true,
-        "http" => false,
-        _ => return None,
-    };
-    let (host, authority) = (uri.host()?, uri.authority()?.as_str());
-    let host = host.trim_matches(['[', ']']);
-    let is_same = [host_of(&from.authority), &from.host].iter().any(|known| known.eq_ignore_ascii_case(host));
+    let scheme = if from.is_tls { "https" } else { "http" };
+    let base = Url::parse(&format!("{scheme}://{}{}", from.authority, from.path)).ok()?;
+    let url = base.join(location).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+    let path = url[Position::BeforePath..Position::AfterQuery].to_owned();
     // With a `Host` header of its own, a check's authority need not have the port that the instance listens on.
-    let port = match is_tls == from.is_tls && authority == from.authority {
-        true => from.port,
-        false => uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }),
-    };
-    let path = format!("{}{}", uri.path(), uri.query().map(|query| format!("?{query}")).unwrap_or_default());
+    if url.origin() == base.origin() {
+        return Some(Location { path, ..from.clone() });
+    }
+    let host = url.host_str()?.trim_matches(['[', ']']);
+    let is_same = [host_of(&from.authority), &from.host].iter().any(|known| known.eq_ignore_ascii_case(host));
     Some(Location {
         host: if is_same { from.host.clone() } else { host.into() },
-        is_tls,
-        port,
-        authority: authority.into(),
+        is_tls: url.scheme() == "https",
+        port: url.port_or_known_default()?,
+        authority: url[Position::BeforeHost..Position::AfterPort].into(),
         path,
     })
 }
@@ -260,7 +236,8 @@ mod tests {
         assert_eq!(to("http://shop.example/x"), Some((false, 8080, "/x".into())));
         assert_eq!(to("https://SHOP.example"), Some((true, 443, "/".into())));
         assert_eq!(to("//10.0.0.1:81/x"), Some((false, 81, "/x".into())));
-        for other in ["http://10.0.0.2/", "//other.example/", "ftp://shop.example/", "/a b"] {
+        assert_eq!(to("../x y"), Some((false, 8080, "/x%20y".into())));
+        for other in ["http://10.0.0.2/", "//other.example/", "ftp://shop.example/"] {
             assert_eq!(to(other), None, "{other}");
         }
     }

@@ -153,11 +153,12 @@ impl<'a, R: Read + Seek> Scanner<'a, R> {
         serde_json::from_slice(&bytes).map(|value| (value, line)).map_err(|error| {
             let (text, position) =
                 (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
-            let text = match str::from_utf8(&bytes) {
-                Err(_) => "the text is not UTF-8: save the file as UTF-8",
-                Ok(_) if is_string => "a string does not end on its line; write a line break as \\n",
-                Ok(_) if bytes.len() > VALUE_BYTES_MAX && error.is_eof() => "the node exceeds 64 MiB",
-                Ok(_) => text.strip_suffix(&position).unwrap_or(&text),
+            let text = if is_string {
+                "a string does not end on its line; write a line break as \\n"
+            } else if bytes.len() > VALUE_BYTES_MAX && error.is_eof() {
+                "the node exceeds 64 MiB"
+            } else {
+                text.strip_suffix(&position).unwrap_or(&text)
             };
             // A node that lacks its closing brace fails only where the next one starts.
             let last = error.line().max(1) as u64 - 1;

@@ -1,66 +1,58 @@
-//! Reads a text file as UTF-8, however an editor has saved it, without holding all of it in memory.
+//! Reads a file that is UTF-8, or UTF-16 with a byte-order mark, without holding all of it in memory.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use parking_lot::Mutex;
 
 /// The number of bytes that are read at a time.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-#[derive(Clone, Copy)]
-enum Encoding {
-    Utf8,
-    Utf16(fn([u8; 2]) -> u16),
-}
-
 /// A position in a file that several readers share.
 pub(super) struct Text<'a, R> {
     file: &'a Mutex<R>,
     offset: u64,
-    encoding: Encoding,
+    decoder: Decoder,
+    /// How the file ends after the last chunk, once that is known.
+    end: Option<End>,
+}
+
+#[derive(Clone, Copy)]
+enum End {
+    Complete,
+    NotText,
 }
 
 impl<'a, R: Read + Seek> Text<'a, R> {
     pub fn new(file: &'a Mutex<R>) -> Self {
-        Text { file, offset: 0, encoding: Encoding::Utf8 }
+        Text { file, offset: 0, decoder: UTF_8.new_decoder(), end: None }
     }
 
-    /// Returns the next bytes, without a byte-order mark. They are empty at the end of the file.
+    /// Returns the next bytes as UTF-8. They are empty at the end of the file. The text before an invalid byte is
+    /// returned first, so that the caller knows its line.
     pub fn chunk(&mut self) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        {
-            let mut file = self.file.lock();
-            file.seek(SeekFrom::Start(self.offset))?;
-            file.by_ref().take(CHUNK_BYTES).read_to_end(&mut bytes)?;
+        let text = if self.end.is_none() { self.decode_next()? } else { String::new() };
+        if text.is_empty() && matches!(self.end, Some(End::NotText)) {
+            return Err(io::Error::other("the text is not UTF-8: save the file as UTF-8"));
         }
-        let is_full = bytes.len() as u64 == CHUNK_BYTES;
-        if self.offset == 0 {
-            (self.encoding, self.offset) = match bytes[..] {
-                [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err(invalid("UTF-32 is not supported")),
-                [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
-                [0xff, 0xfe, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
-                [0xfe, 0xff, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
-                [_, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), 0),
-                [0, _, ..] => (Encoding::Utf16(u16::from_be_bytes), 0),
-                _ => (Encoding::Utf8, 0),
-            };
-            bytes.drain(..self.offset as usize);
-        }
-        let Encoding::Utf16(unit) = self.encoding else {
-            self.offset += bytes.len() as u64;
-            return Ok(bytes);
-        };
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let mut units = Vec::from_iter(pairs.iter().map(|pair| unit(*pair)));
-        // The second half of a surrogate pair may be in the next chunk.
-        units.pop_if(|last| is_full && (0xd800..0xdc00).contains(last));
-        self.offset += 2 * units.len() as u64;
-        let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.map(String::into_bytes)
-            .ok_or_else(|| invalid("the file looks like UTF-16, but is not valid UTF-16"))
+        Ok(text.into_bytes())
     }
-}
 
-fn invalid(problem: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{problem}: save the file as UTF-8"))
+    fn decode_next(&mut self) -> io::Result<String> {
+        let mut bytes = Vec::new();
+        let mut file = self.file.lock();
+        file.seek(SeekFrom::Start(self.offset))?;
+        let length = file.by_ref().take(CHUNK_BYTES).read_to_end(&mut bytes)?;
+        self.offset += length as u64;
+        let is_last = (length as u64) < CHUNK_BYTES;
+        let capacity = self.decoder.max_utf8_buffer_length_without_replacement(length);
+        let mut text = String::with_capacity(capacity.expect("a chunk is small"));
+        let (result, _) = self.decoder.decode_to_string_without_replacement(&bytes, &mut text, is_last);
+        // UTF-32, and UTF-16 without a mark, can be well-formed, but have NULs.
+        let nul = text.find('\0');
+        text.truncate(nul.unwrap_or(text.len()));
+        let is_text = result == DecoderResult::InputEmpty && nul.is_none();
+        self.end = if is_text { is_last.then_some(End::Complete) } else { Some(End::NotText) };
+        Ok(text)
+    }
 }
