@@ -1,23 +1,18 @@
 #!/usr/bin/env bash
 # Fails if apidiff finds a change that can break a program written for the last release. Requires Go and git history.
-# usage: check-api.sh [RELEASE]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=jepsen-tests/released/releases.sh
 . jepsen-tests/released/releases.sh
-last_release=${1:-$last_release}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 GOBIN=$work go install golang.org/x/exp/cmd/apidiff@v0.0.0-20261121134650-e1094eeca1b5
-git archive "${release_commits[$last_release]}" client/go | tar --extract --directory "$work"
+git archive "$release_commit" client/go | tar --extract --directory "$work"
 module=$(go -C "$work/client/go" list -m)
 env --chdir "$work/client/go" "$work/apidiff" -m -w "$work/released" "$module"
 # apidiff succeeds whatever it finds.
 env --chdir client/go "$work/apidiff" -m -incompatible "$work/released" "$module" >"$work/changes"
-
-# apidiff does not follow an alias into another package. errors_test.go checks this type instead.
-sed --in-place '\|^- Error: changed from Error to .*/internal/failure\.Error$|d' "$work/changes"
 
 # A new RPC adds a method to a generated client interface. gRPC counts that as compatible.
 if grep --invert-match --extended-regexp '^- \./quoratepb[a-z/]*\.\w+Client\.\w+: added$' "$work/changes"; then

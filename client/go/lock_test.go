@@ -63,6 +63,7 @@ func TestCancelledWaiterLeavesTheQueue(t *testing.T) {
 func TestCancellationBeforeTheResponseLeaksNoLease(t *testing.T) {
 	f := setUp(t)
 	client, proxy := f.connectThroughProxy()
+	witness := must(client.Lock(f.ctx, "/other"))
 	proxy.dropsResponses.Store(true)
 	ctx, cancel := context.WithCancel(f.ctx)
 	failed := inBackground(func() error { return errorOf(client.Lock(ctx, "/lock")) })
@@ -70,8 +71,9 @@ func TestCancellationBeforeTheResponseLeaksNoLease(t *testing.T) {
 	cancel()
 	f.is(receive(f, failed), context.Canceled)
 	proxy.heal()
-	client.Close()
-	f.equal(len(f.children("/lock")), 0)
+	f.awaitChildren("/lock", 0)
+	// The session has lasted, so its end is not what freed the lock.
+	f.is(errorOf(client.Txn(f.ctx, witness.Guard())), nil)
 }
 
 func TestDeletedLockIsLostAndFenced(t *testing.T) {

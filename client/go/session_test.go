@@ -259,15 +259,15 @@ func TestSessionTakesTheRightsOfANewToken(t *testing.T) {
 	f.equal(node.Valid(), true)
 }
 
-func TestKeysMayBeUntidy(t *testing.T) {
+func TestKeysMayBeSavedByWindowsOrFollowTheirCertificate(t *testing.T) {
 	f := setUp(t)
 	certificate := must(os.ReadFile(setting("TEST_PKI") + "/shop.pem"))
 	key := must(os.ReadFile(setting("TEST_PKI") + "/shop-key.pem"))
 	for _, content := range [][]byte{
 		fmt.Appendf(nil, "\ufeff%s", key),
-		bytes.ReplaceAll(key, []byte("\n"), []byte("\r\n  ")),
-		append(bytes.TrimSpace(certificate), key...),
-		append([]byte{0xff, 0xfe}, bytes.Join(bytes.Split(key, nil), []byte{0})...),
+		bytes.ReplaceAll(key, []byte("\n"), []byte("\r\n")),
+		append(certificate, key...),
+		fmt.Appendf(nil, "\xff\xfe%s\x00", bytes.Join(bytes.Split(key, nil), []byte{0})),
 	} {
 		config := secureConfig()
 		config.CertFile = setting("TEST_PKI") + "/shop.pem"
@@ -278,6 +278,17 @@ func TestKeysMayBeUntidy(t *testing.T) {
 		f.is(errorOf(client.Get(f.ctx, "/apps/shop")), nil)
 		client.Close()
 	}
+}
+
+func TestErrorForAnIndentedKeyNamesTheFileAndTheCause(t *testing.T) {
+	f := setUp(t)
+	key := must(os.ReadFile(setting("TEST_PKI") + "/shop-key.pem"))
+	config := secureConfig()
+	config.CertFile = setting("TEST_PKI") + "/shop.pem"
+	config.KeyFile = filepath.Join(t.TempDir(), "key")
+	f.is(os.WriteFile(config.KeyFile, bytes.ReplaceAll(key, []byte("\n"), []byte("\n  ")), 0o600), nil)
+	message := fmt.Sprint(errorOf(quorate.New(f.ctx, config)))
+	f.equal(strings.Contains(message, config.KeyFile) && strings.Contains(message, "indentation"), true)
 }
 
 func TestInstanceRegistersAgainAfterAClose(t *testing.T) {

@@ -1,12 +1,10 @@
 #!/usr/bin/env bash
-# Fails if japicmp finds a change that can break the source or the classes of a program written for a release.
-# Requires a JDK, Maven and git history.
-# usage: client/java/check-api.sh [RELEASE]   by default the last one
+# Fails if japicmp finds a change that can break the source or the classes of a program written for the last
+# release. Requires a JDK, Maven and git history.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=jepsen-tests/released/releases.sh
 . jepsen-tests/released/releases.sh
-release=${1:-$last_release}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}
@@ -20,16 +18,14 @@ build() {
   jar --create --file "$work/$1.jar" -C "$work/$1/client/java/target/classes" .
 }
 
-git archive "${release_commits[$release]}" LICENSE client/java proto/proto | build released
+git archive "$release_commit" LICENSE client/java proto/proto | build released
 tar --create --exclude target LICENSE client/java proto/proto | build current
 japicmp=$(tests/support/maven.sh com.github.siom79.japicmp:japicmp:0.27.0)
 # A new field adds methods to its message's OrBuilder interface, which only generated classes implement.
-# Release 0.8.0's Placement was private, but Java makes an interface's nested record public.
-# shellcheck disable=SC2016
 java -XX:TieredStopAtLevel=1 -cp "$japicmp" japicmp.JApiCmp \
-  --exclude 'quorate.client.v1.*OrBuilder;quorate.client.internal;quorate.client.Placement$Member' \
+  --exclude 'quorate.client.v1.*OrBuilder;quorate.client.internal' \
   --old "$work/released.jar" --old-classpath "$work/released.jar:$(<"$work/released.classpath")" \
   --new "$work/current.jar" --new-classpath "$work/current.jar:$(<"$work/current.classpath")" \
   --only-incompatible --error-on-binary-incompatibility --error-on-source-incompatibility \
   --no-error-on-exclusion-incompatibility
-echo "passed: the Java API is compatible with release $release"
+echo "passed: the Java API is compatible with release $last_release"

@@ -22,8 +22,8 @@ var (
 )
 
 // ErrOldMember means that a member lacks the protocol that this library needs.
-var ErrOldMember = New(pb.ErrorKind_ERROR_KIND_UNIMPLEMENTED, "the member is older than release 0.9.0: upgrade all "+
-	"members and run `quorate cluster upgrade`, or use the library of release 0.8.0")
+var ErrOldMember = New(pb.ErrorKind_ERROR_KIND_UNIMPLEMENTED,
+	"the member is older than release 0.9.0: upgrade all members, and run `quorate cluster upgrade`")
 
 // Error is a rejected or failed request.
 type Error struct {

@@ -2,34 +2,27 @@ package transport
 
 import (
 	"crypto/tls"
+	"encoding/pem"
 	"fmt"
 	"os"
-	"regexp"
-	"slices"
 	"strings"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-var (
-	pemComment = regexp.MustCompile(`(^|[\r\n])[ \t]*#[^\r\n]*`)
-	pemSection = regexp.MustCompile(`(?s)-----BEGIN ([^-]+)-----(.*?)-----END [^-]+-----`)
-)
-
-// ReadPEM returns a file's sections in the strict form that package pem needs. Like the command-line tool, it accepts
-// indentation, a byte-order mark, UTF-16, and files that were joined without a line break.
+// ReadPEM returns the text of a file with at least one PEM section. It honours a byte-order mark.
 func ReadPEM(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	// Sections are ASCII, so this also decodes UTF-16.
-	content = slices.DeleteFunc(content, func(b byte) bool { return b == 0 || b >= 0x80 })
-	var strict []byte
-	for _, section := range pemSection.FindAllStringSubmatch(pemComment.ReplaceAllString(string(content), "\n"), -1) {
-		label := section[1]
-		body := strings.Join(strings.Fields(section[2]), "\n")
-		strict = fmt.Appendf(strict, "-----BEGIN %s-----\n%s\n-----END %s-----\n", label, body, label)
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), content)
+	if section, _ := pem.Decode(text); err != nil || section == nil {
+		return nil, fmt.Errorf("%s has no PEM section: it must be in UTF-8, and each BEGIN and END must have a line "+
+			"of its own, without indentation", file)
 	}
-	return strict, nil
+	return text, nil
 }
 
 // LoadKeyPair reads a certificate, and its key in PKCS #8, PKCS #1 or SEC 1.

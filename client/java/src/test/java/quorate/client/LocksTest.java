@@ -42,6 +42,7 @@ class LocksTest extends ClusterFixture {
   void anInterruptBeforeTheResponseLeaksNoLease() throws Exception {
     client.ensurePath("/lock");
     var other = connect(relayed());
+    var witness = other.lock("/other");
     relay.holdResponses();
     var thread = new CompletableFuture<Thread>();
     var waiter = background(() -> {
@@ -52,8 +53,9 @@ class LocksTest extends ClusterFixture {
     thread.get().interrupt();
     assertFails(Kind.CANCELLED, waiter);
     relay.heal();
-    other.close();
-    assertEquals(List.of(), client.children("/lock"));
+    eventually(() -> client.children("/lock").isEmpty());
+    // The session has lasted, so its end is not what freed the lock.
+    other.transaction().guardLock("/other", witness.token()).commit();
   }
 
   @Test

@@ -16,7 +16,6 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
@@ -67,15 +66,19 @@ class RecipesTest extends ClusterFixture {
   @Test
   void aSlowListenerMissesNothing() throws Exception {
     var mayContinue = new CompletableFuture<Void>();
-    var version = new AtomicInteger();
+    var versions = new LinkedBlockingQueue<Integer>();
     var watch = client.watch("/", client.sync(), event -> {
       mayContinue.join();
-      assertEquals(version.incrementAndGet(), event.getStat().getVersion());
+      versions.add(event.getStat().getVersion());
     });
     setRoot(40, EMPTY);
     assertEquals(Kind.OVERLOADED, watch.fault().orElseThrow().kind());
     mayContinue.complete(null);
-    eventually(() -> version.get() == 20_000 && watch.fault().isEmpty());
+    for (int version = 1; version <= 20_000; version++) {
+      assertEquals(version, versions.take());
+    }
+    eventually(() -> watch.fault().isEmpty());
+    assertEquals(List.of(), List.copyOf(versions));
   }
 
   @Test

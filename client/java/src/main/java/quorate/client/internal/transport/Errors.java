@@ -31,7 +31,7 @@ public final class Errors {
   }
 
   public static QuorateException tooOld(String finding) {
-    String remedy = "upgrade all members to 0.9.0 and run `quorate cluster upgrade`, or use the library of 0.8.0";
+    String remedy = "upgrade all members, and run `quorate cluster upgrade`";
     return new QuorateException(Kind.UNIMPLEMENTED, finding + "; " + remedy);
   }
 
