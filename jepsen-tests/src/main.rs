@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use jepsen_tests::checkers::{Finding, Verdict, check_all};
-use jepsen_tests::cluster::{self, Profile, Release, Released};
+use jepsen_tests::cluster::{self, Profile, Released};
 use jepsen_tests::history::History;
 use jepsen_tests::run::{self, LongFaults, Outcome, Plan, RunError};
 use jepsen_tests::scenarios::{self, Failure, Measured, lifecycle, many_services};
@@ -19,7 +19,7 @@ use quorate_core::injected_bugs::InjectedBug;
 #[derive(Parser)]
 #[command(name = "jepsen-tests", version, max_term_width = 100)]
 struct Arguments {
-    /// Directory with the quorated and quorate binaries of a past release, or an archive of both. Used for
+    /// Directory with the quorated and quorate binaries of the last release, or an archive of both. Used for
     /// upgrade tests: the `versions` nemesis and the `rolling-upgrade` scenario.
     #[arg(long, global = true, env = cluster::RELEASED)]
     released: Option<PathBuf>,
@@ -157,7 +157,7 @@ enum Command {
     },
     /// Simulate each seed with and without each automatic action, and show where the action helps and hurts.
     Compare(simulation::comparison::Plan),
-    /// Run each lasting fault during each routine activity, and show where a release does better than this build.
+    /// Run each lasting fault during each routine activity, and show where the last release does better than this build.
     Releases(series::releases::Plan),
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
@@ -433,7 +433,7 @@ fn scenario(arguments: ScenarioArguments) -> ExitCode {
         }
         Scenario::RollingUpgrade => rolling_upgrades(times.unwrap_or(1), seed),
         Scenario::Linked => run_local(scenarios::linked::run(times.unwrap_or(50))),
-        Scenario::MixedSnapshots => run_local(scenarios::mixed_snapshots::run(Release::selected())),
+        Scenario::MixedSnapshots => run_local(scenarios::mixed_snapshots::run()),
         Scenario::BadInput => run_local(scenarios::bad_input::run(times.unwrap_or(10_000) as usize)),
     };
     match result {
@@ -455,7 +455,7 @@ fn scenario(arguments: ScenarioArguments) -> ExitCode {
 fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     for seed in seed..seed + u64::from(orders) {
         println!("seed {seed}");
-        print!("{}", run_local(scenarios::rolling_upgrade::run(Release::selected(), seed))?);
+        print!("{}", run_local(scenarios::rolling_upgrade::run(seed))?);
     }
     Ok(Measured(vec![format!("{orders} upgrade orders tested")]))
 }

@@ -73,13 +73,14 @@ def java_program(source: Path) -> Path:
 
 
 @cache
-def release_commit(version: str = "$last_release") -> str:
-    script = f'. jepsen-tests/released/releases.sh && echo "${{release_commits[{version}]:?}}"'
+def release_commit() -> str:
+    script = '. jepsen-tests/released/releases.sh && echo "$release_commit"'
     return subprocess.check_output(["bash", "-c", script], cwd=ROOT, text=True).strip()
 
 
-def released_sources(commit: str, *paths: str) -> Path:
-    """Returns a directory with these paths as the commit has them."""
+def released_sources(*paths: str) -> Path:
+    """Returns a directory with these paths as the last release has them."""
+    commit = release_commit()
 
     def extract(directory: Path) -> None:
         directory.mkdir()

@@ -4,7 +4,7 @@
 //! - processes.rs starts and kills members, and operator.rs changes the membership through the CLI;
 //! - waiting.rs waits for the cluster to reach a state, and partial.rs injects faults such as a hung fsync;
 //! - [`Member`] is one server process and its files;
-//! - [`Binaries`] locates this checkout's binaries, and [`Released`] those of a published release;
+//! - [`Binaries`] locates this checkout's binaries, and [`Released`] those of the last release;
 //! - [`PortBlock`] reserves a range of TCP ports;
 //! - [`Network`] is a virtual network with fault injection, and [`Faults`] injects clock and fsync faults;
 //! - [`Environment`] is the steady delay of network and disks, and [`Profile`] names the usual ones;
@@ -43,7 +43,7 @@ use network::Hosts;
 pub use network::{ConnectionKind, Network, NetworkConditions};
 pub use options::Options;
 pub use ports::PortBlock;
-pub use released::{Build, Release, Released, VARIABLE as RELEASED};
+pub use released::{Build, Released, VARIABLE as RELEASED};
 pub use tls::Certificates;
 
 /// The environment variable that names a directory in which to keep the data and logs of temporary clusters.
@@ -129,8 +129,8 @@ impl Cluster {
     /// Fails if the binaries, ports, directories or requested fault injection are unavailable.
     pub fn prepare(options: Options) -> Result<Cluster, ClusterError> {
         let binaries = Binaries::find()?;
-        if let Build::Released(release) = options.build {
-            Released::find(release)?;
+        if options.build == Build::Released {
+            Released::find()?;
         }
         let ports = PortBlock::take()?;
         let kept = std::env::var_os(KEEP_VARIABLE).map(|dir| {

@@ -31,7 +31,7 @@ impl Cluster {
             ["--worker-threads", "4"],
         ];
         defaults.extend(more.into_iter().flatten().map(str::to_owned));
-        let omits_id = member.omits_id && member.build == Build::Current;
+        let omits_id = member.omits_id;
         let is_omitted = |flag: &String| {
             self.flags.contains(flag) || omits_id && (flag == "--member-id" || flag == "--initial-cluster")
         };
@@ -50,11 +50,7 @@ impl Cluster {
         arguments.extend(self.flags.iter().cloned());
         let program = match member.build {
             Build::Current => self.binaries.quorated.clone(),
-            Build::Released(release) => {
-                let released = Released::find(release)?;
-                arguments = released.supported_flags(&arguments);
-                released.binaries.quorated.clone()
-            }
+            Build::Released => Released::find()?.quorated.clone(),
         };
         arguments.insert(0, "serve".into());
         let pid = self.member_mut(id).spawn(&program, &arguments)?;

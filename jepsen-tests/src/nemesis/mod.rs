@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use tonic::async_trait;
 
-use crate::cluster::{Build, Cluster, ClusterError, Options, Release, Released};
+use crate::cluster::{Build, Cluster, ClusterError, Options, Released};
 use crate::observation::Impairment;
 
 /// The cluster options that a nemesis requires.
@@ -122,7 +122,7 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 /// not there.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
-    if Released::find_or_skip(Release::selected(), "nemesis versions")?.is_none() {
+    if Released::find_or_skip("nemesis versions")?.is_none() {
         nemeses.retain(|nemesis| nemesis.needs().build == Build::Current);
     }
     Ok(nemeses)

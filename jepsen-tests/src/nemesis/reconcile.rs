@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::simple::Simple;
-use crate::cluster::{Binaries, Build, Cluster, ClusterError};
+use crate::cluster::{Binaries, Cluster, ClusterError};
 
 /// How often a pair of commands is killed before one may finish.
 const INTERRUPTIONS: u32 = 6;
@@ -18,10 +18,6 @@ pub(super) fn nemesis() -> Simple {
 
 async fn inject(cluster: &mut Cluster, random: &mut fastrand::Rng) -> Result<Vec<u64>, ClusterError> {
     let original = cluster.ids();
-    // Released builds lack the command.
-    if original.iter().any(|id| cluster.member(*id).build != Build::Current) {
-        return Ok(Vec::new());
-    }
     let lost = if random.bool() { Some(super::leader_or_any(cluster, random).await?) } else { None };
     let new = cluster.launch_empty(lost)?;
     reconcile(cluster, &cluster.ids(), random).await?;

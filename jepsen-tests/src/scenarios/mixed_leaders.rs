@@ -4,15 +4,15 @@
 use super::failover::wait_for_successes;
 use super::load::Load;
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
-use crate::cluster::{Build, Cluster, Options, Release};
+use crate::cluster::{Build, Cluster, Options};
 use crate::history::Recorder;
 
 /// Runs the scenario.
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
-pub async fn run(release: Release) -> Result<Measured, Failure> {
-    let mut cluster = Cluster::start(Options::members(3).build(Build::Released(release))).await?;
+pub async fn run() -> Result<Measured, Failure> {
+    let mut cluster = Cluster::start(Options::members(3).build(Build::Released)).await?;
     let recorder = Recorder::start(None)?;
     let load = Load::start(&cluster, &recorder, 4).await?;
     for upgraded in [1, 2] {

@@ -1,9 +1,9 @@
-//! Tests snapshot transfer between an earlier release of the server and the current build. First, a leader
-//! that runs the earlier release sends a snapshot to a lagging member that runs the current build. Then the
+//! Tests snapshot transfer between the last release and the current build. First, a leader
+//! that runs the last release sends a snapshot to a lagging member that runs the current build. Then the
 //! builds swap roles.
 
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
-use crate::cluster::{Build, Cluster, Options, Release};
+use crate::cluster::{Build, Cluster, Options};
 use crate::nemesis::snapshot::kill_and_purge_log;
 
 /// The message that a member logs after receiving a snapshot.
@@ -13,8 +13,8 @@ const RECEIVED: &str = "received a snapshot from the leader";
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
-pub async fn run(release: Release) -> Result<Measured, Failure> {
-    let options = Options::members(3).build(Build::Released(release));
+pub async fn run() -> Result<Measured, Failure> {
+    let options = Options::members(3).build(Build::Released);
     let options = options.flag("--checkpoint-seconds", 1).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let mut measured = Measured::default();

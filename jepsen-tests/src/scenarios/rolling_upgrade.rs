@@ -16,7 +16,7 @@ use super::failover::wait_for_successes;
 use super::load::Load;
 use super::{Failure, Measured, STEP_TIMEOUT, ensure, median_and_worst, with_timeout};
 use crate::checkers::availability;
-use crate::cluster::{Build, Cluster, Options, Release};
+use crate::cluster::{Build, Cluster, Options, Released};
 use crate::history::{NEMESIS, Operation, Recorder};
 
 const MEMBERS: u64 = 3;
@@ -28,9 +28,9 @@ const WRITES_PER_STEP: u64 = 20;
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
-pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
+pub async fn run(seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
-    let options = Options::members(MEMBERS).build(Build::Released(release));
+    let options = Options::members(MEMBERS).build(Build::Released);
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let recorder = Recorder::start(None)?;
@@ -38,16 +38,16 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     let holder = Holder::start(&cluster).await?;
 
     // If the release already has the newest cluster version, there is nothing to raise.
-    let is_raisable = release.cluster_version < NEWEST_VERSION.0;
+    let is_raisable = Released::CLUSTER_VERSION < NEWEST_VERSION.0;
     let mut steps = Vec::new();
-    let builds = [Build::Current, Build::Released(release), Build::Current];
+    let builds = [Build::Current, Build::Released, Build::Current];
     for (pass, build) in builds.into_iter().enumerate() {
         let mut order = cluster.ids();
         random.shuffle(&mut order);
         for (position, id) in order.into_iter().enumerate() {
             let is_last = position as u64 + 1 == MEMBERS;
             if pass == 0 && is_last && is_raisable {
-                check_dry_run(&cluster, release, id).await?;
+                check_dry_run(&cluster, id).await?;
             }
             steps.push(change(&mut cluster, &recorder, id, build, random.u8(..4) == 0).await?);
             holder.check().await?;
@@ -55,9 +55,9 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     }
     let mut old_build_error = None;
     if is_raisable {
-        raise(&cluster, release).await?;
+        raise(&cluster).await?;
         old_build_error =
-            Some(check_old_build_fails(&mut cluster, &recorder, release, random.u64(1..=MEMBERS)).await?);
+            Some(check_old_build_fails(&mut cluster, &recorder, random.u64(1..=MEMBERS)).await?);
     }
     wait_for_successes(&recorder, WRITES_PER_STEP).await?;
     holder.end().await?;
@@ -124,8 +124,9 @@ async fn change(
 
 /// Checks that `cluster upgrade --dry-run` fails while member `old` still runs the old release. The output
 /// must name that member and its release, and advise the operator to install a newer one.
-async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
-    let Release { version, cluster_version, .. } = release;
+async fn check_dry_run(cluster: &Cluster, old: u64) -> Result<(), Failure> {
+    let version = Released::VERSION;
+    let cluster_version = Released::CLUSTER_VERSION;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;
     let output_text = text(&output);
     let expected = format!(
@@ -141,10 +142,10 @@ async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<
     })
 }
 
-async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
+async fn raise(cluster: &Cluster) -> Result<(), Failure> {
     let output = cluster.quorate(&["cluster", "upgrade"]).await?;
     let output_text = text(&output);
-    let expected = format!("upgraded from {} to {}", release.cluster_version, NEWEST_VERSION.0);
+    let expected = format!("upgraded from {} to {}", Released::CLUSTER_VERSION, NEWEST_VERSION.0);
     let is_raised = output.status.success() && output_text.contains(&expected);
     ensure(is_raised, || format!("the cluster version was not raised:\n{output_text}"))
 }
@@ -154,12 +155,11 @@ async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
 async fn check_old_build_fails(
     cluster: &mut Cluster,
     recorder: &Recorder,
-    release: Release,
     id: u64,
 ) -> Result<String, Failure> {
     wait_for_successes(recorder, WRITES_PER_STEP).await?;
     cluster.terminate(id, STEP_TIMEOUT).await?;
-    cluster.install(id, Build::Released(release));
+    cluster.install(id, Build::Released);
     cluster.launch(id)?;
     let status = cluster.reap(id, STEP_TIMEOUT).await?;
     let output_text = cluster.member(id).log_tail(1);

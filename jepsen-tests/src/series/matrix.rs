@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Build, Profile};
+use crate::cluster::Profile;
 use crate::nemesis::Nemesis;
 use crate::run::{Plan, RunError, find_nemesis, find_workload};
 use crate::workloads::{Protocol, Workload};
@@ -215,16 +215,11 @@ fn now() -> u64 {
 /// - The `probes` workload, which monitors the cluster during a fault, runs only without faults or under long
 ///   faults (those that outlast a session timeout).
 /// - The only other workload that runs under long faults is [`SAFETY_WORKLOAD`].
-/// - Workloads that link two clusters or use Consul's KV store do not run under a nemesis that uses released
-///   builds, because some releases lack those features.
 fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if workload.checks_during_faults() {
         return nemesis.is_long() || nemesis.name() == "none";
     }
-    if nemesis.is_long() {
-        return workload.name() == SAFETY_WORKLOAD;
-    }
-    !(workload.needs_guest() || workload.uses_consul()) || nemesis.needs().build == Build::Current
+    !nemesis.is_long() || workload.name() == SAFETY_WORKLOAD
 }
 
 /// Returns the (workload, nemesis) pairs that have no valid result. Pairs with the fewest earlier attempts

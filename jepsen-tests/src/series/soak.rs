@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Build, ClusterError};
+use crate::cluster::ClusterError;
 use crate::run::Plan;
 use crate::workloads::Protocol;
 use crate::{nemesis, workloads};
@@ -82,10 +82,6 @@ fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) ->
     if nemeses.len() > 1 {
         nemeses.retain(|name| *name != "none");
     }
-    // Released builds have no KV store.
-    let runs_releases =
-        nemesis::all().iter().any(|one| nemeses.contains(&one.name()) && one.needs().build != Build::Current);
-    workloads.retain(|workload| !(runs_releases && workload.uses_consul()));
     Plan {
         workload: workloads[random.usize(..workloads.len())].name().into(),
         nemesis: nemeses.into_iter().map(str::to_owned).collect(),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_config::{Config, Settings};
 use quorate_consensus::bootstrap::BootstrapError;
 use quorate_consensus::peers::messages::MemberStatus;
 use quorate_consensus::repair::wait_for_identity;
@@ -18,9 +19,8 @@ use quorate_runtime::metrics::Metrics;
 use quorate_runtime::scheduler::Scheduler;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
-use quorate_server::config::{Config, Settings};
 use quorate_server::error::ServerError;
-use quorate_server::member::{Member, Platform, bootstrap, open, until_repaired};
+use quorate_server::member::{Member, Platform, bootstrap, open, until_servable};
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::PeerTransport;
 use tokio::sync::Notify;
@@ -469,17 +469,20 @@ impl Boot {
             );
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
-        components.tasks.push(TaskGuard::spawn("links", components.backend.links.clone().run(linked)));
+        let links = components.backend.links.clone();
         let (replica, clients) = (components.replica.clone(), Some(components.backend.coordinator.clone()));
         *slot.lock() = Some(components);
         let serve = async {
-            until_repaired(&replica, &platform.switch).await;
+            until_servable(&replica, &platform.switch).await;
             shared.network.listen(Endpoint {
                 incarnation: incarnation.clone(),
                 peers: platform.switch.clone(),
                 clients,
             });
             shared.network.trace.note(format_args!("open {node}"));
+            if let Some(components) = &mut *slot.lock() {
+                components.tasks.push(TaskGuard::spawn("links", links.run(linked)));
+            }
             std::future::pending().await
         };
         let reason = tokio::select! {

@@ -311,6 +311,28 @@ fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<()
     })
 }
 
+#[test]
+fn a_backup_leaves_a_frozen_member() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let endpoints = cluster.endpoints();
+        // Only member 1 can accept the backup's first connection.
+        cluster.kill(3)?;
+        let backup =
+            Cli::start(&[&endpoints[..1], &endpoints[2..]].concat(), "backup run --to backup --every 100ms")?;
+        backup.prints("stdout", "snapshot").await;
+        cluster.restart(3).await?;
+        cluster.pause(1)?;
+        let zxid = connect(&endpoints[1..]).await?.create("/after", "").await?.stat.czxid.0;
+
+        let from = backup.directory.path().join("backup").display().to_string();
+        let restore = format!("backup restore --from {from} --at {zxid} --snapshot file");
+        let restored = async || Cli::start(&endpoints, &restore).ok()?.exit().await.success().then_some(());
+        until("the backup has the write", restored).await;
+        Ok(())
+    })
+}
+
 /// Copies a stream at about 100 KB per second.
 async fn throttle(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> std::io::Result<()> {
     let mut buffer = [0; 5000];

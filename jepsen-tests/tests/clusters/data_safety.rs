@@ -127,7 +127,6 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
 fn a_restored_member_does_not_serve_beside_a_quorum_and_stops_no_healthy_member() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        assert!(cluster.quorate(&["cluster", "upgrade"]).await?.status.success());
         let backup = cluster.base_dir().join("backup").display().to_string();
         assert!(cluster.quorate(&["snapshot", "save", &backup]).await?.status.success());
         cluster.kill(3)?;

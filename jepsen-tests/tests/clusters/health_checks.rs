@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use jepsen_tests::cluster::admin::{channel, http_get};
-use jepsen_tests::cluster::{Build, Cluster, Options, PortBlock, Release, Released};
+use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::registry::{Check, CheckKind, Health, HealthCheck, Instance, Mode, Probe, ServiceName};
@@ -311,80 +311,6 @@ fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> R
         })
         .await;
         assert_eq!(from_xds(&open().await, "web", "").await, only_b);
-        Ok(())
-    })
-}
-
-/// Checks that the SDK of release 0.2.0 agrees with an upgraded cluster on which service instance owns each
-/// key of the consistent hash ring.
-///
-/// A 0.2.0 server substitutes for that SDK, because both use the same code to decode instances and build the
-/// ring. The test copies the upgraded cluster's instance records to that server.
-#[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure> {
-    run_local(async {
-        let (release, port) = (Release::ALL[1], web_server());
-        Released::find(release)?;
-        let old = || Cluster::start(Options::members(1).build(Build::Released(release)));
-        let (mut cluster, reference) = (old().await?, old().await?);
-        let failing = format!("--port {port} --lasting --check http:/private");
-        cli(&cluster, &format!("service register web early --address 127.0.0.1 {failing}")).await;
-        // Reach version 2 before the restart. Otherwise the first upgrade would go straight to version 3.
-        cli(&cluster, "cluster upgrade").await;
-        cluster.kill(1)?;
-        cluster.install(1, Build::Current);
-        cluster.restart(1).await?;
-        let tagged = cluster
-            .quorate(&["service", "register", "web", "a", "--port", "1", "--lasting", "--tag", "t"])
-            .await?;
-        assert!(String::from_utf8_lossy(&tagged.stderr).contains("quorate cluster upgrade"), "{tagged:?}");
-        cli(&cluster, "cluster upgrade").await;
-
-        cli(&cluster, &format!("service register web late --address localhost {failing}")).await;
-        let register = async |id: &str, options: &str, health: &str| {
-            cli(&cluster, &format!("service register web {id} --lasting --check ttl:1h --tag t {options}"))
-                .await;
-            for health in ["passing", health] {
-                cli(&cluster, &format!("service heartbeat web {id} --health {health}")).await;
-            }
-        };
-        register("primary", "--port 1 --no-panic", "passing").await;
-        register("replica", "--port 2 --no-panic", "critical").await;
-        register("sick-1", "--port 3", "critical").await;
-        let keys: Vec<String> = (0..100).map(|key| format!("key-{key}")).collect();
-        let (source, copy) = (connect(&cluster).await, connect(&reference).await);
-        let name: ServiceName = "web".parse().expect("a valid name");
-        for (path, _) in name.parents() {
-            copy.ensure_path(&path).await?;
-        }
-        for expected in [vec!["primary"], vec!["primary", "sick-1", "sick-2"]] {
-            if expected.len() > 1 {
-                register("sick-2", "--port 4", "critical").await;
-            }
-            let mut follower = source.registry().follow("web").await?;
-            while follower.current().entry("early").is_some_and(|entry| !entry.instance.is_withheld()) {
-                follower.changed().await?;
-            }
-            for entry in source.registry().service("web").await?.entries() {
-                let path = entry.path(&name);
-                if copy.exists(&path).await?.is_none() {
-                    copy.create(&path, source.get(&path).await?.data.unwrap_or_default()).await?;
-                }
-            }
-            let mut owners = Vec::new();
-            for cluster in [&cluster, &reference] {
-                let locations = cli(cluster, &format!("ring locate web {}", keys.join(" "))).await;
-                let locations = locations.as_array().into_iter().flatten();
-                owners.push(
-                    locations.map(|location| location["owners"][0]["id"].to_string()).collect::<Vec<_>>(),
-                );
-            }
-            assert_eq!(owners[0], owners[1]);
-            let distinct: std::collections::BTreeSet<&str> =
-                owners[0].iter().map(|id| id.trim_matches('"')).collect();
-            assert_eq!(Vec::from_iter(distinct), expected);
-        }
         Ok(())
     })
 }

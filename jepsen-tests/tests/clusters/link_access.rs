@@ -15,11 +15,8 @@ const ANN: &str = "--auth digest:ann:pw";
 const REGISTER: &str = "service register orders one --address 10.0.0.1 --port 80 --persistent";
 
 async fn start() -> Result<Cluster, Failure> {
-    let cluster =
-        Cluster::start(Options::members(1).flag("--super-digest", digest_id(b"root:pw").unwrap_or_default()))
-            .await?;
-    run(&cluster, ROOT, &["cluster upgrade"]).await?;
-    Ok(cluster)
+    let options = Options::members(1).flag("--super-digest", digest_id(b"root:pw").unwrap_or_default());
+    Ok(Cluster::start(options).await?)
 }
 
 /// Runs commands that must succeed.

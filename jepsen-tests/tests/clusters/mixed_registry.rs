@@ -1,8 +1,8 @@
-//! Tests that members of release 0.5.0 and of this build agree on the registry, whichever of them changes it.
+//! Tests that members of the last release and of this build agree on the registry, whichever of them changes it.
 
 use std::time::Duration;
 
-use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release, admin};
+use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Released, admin};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate_proto::v1;
@@ -40,14 +40,7 @@ fn service(cluster: &Cluster, id: u64, arguments: &str) -> Result<String, Failur
 async fn view(cluster: &Cluster, id: u64) -> (v1::DiscoverResponse, Result<v1::LocateResponse, tonic::Code>) {
     let channel = admin::channel(&cluster.member(id).client).await.expect("the member is up");
     let discover = v1::DiscoverRequest { service: "web".into(), ..Default::default() };
-    let mut found =
-        RegistryClient::new(channel.clone()).discover(discover).await.expect("readable").into_inner();
-    // The release lacks this field, and always hashes addresses.
-    if id != 1
-        && let Some(keys) = found.policy.as_mut().and_then(|policy| policy.keys.as_mut())
-    {
-        keys.set_ring_key(v1::RingKey::Address);
-    }
+    let found = RegistryClient::new(channel.clone()).discover(discover).await.expect("readable").into_inner();
     let locate = v1::LocateRequest { service: "web".into(), key: "key".into(), ..Default::default() };
     let located = RingClient::new(channel).locate(locate).await;
     (found, located.map(tonic::Response::into_inner).map_err(|status| status.code()))
@@ -57,9 +50,11 @@ async fn view(cluster: &Cluster, id: u64) -> (v1::DiscoverResponse, Result<v1::L
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn both_builds_show_the_same_service_after_each_change() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster =
-            Cluster::start(Options::members(3).build(Build::Released(Release::numbered("0.5.0")))).await?;
-        crate::cli::wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"] == 5).await?;
+        let mut cluster = Cluster::start(Options::members(3).build(Build::Released)).await?;
+        crate::cli::wait(&cluster, "cluster upgrade --dry-run", |upgrade| {
+            upgrade["rules_now"] == Released::CLUSTER_VERSION
+        })
+        .await?;
         cluster.kill(1)?;
         cluster.install(1, Build::Current);
         cluster.restart(1).await?;

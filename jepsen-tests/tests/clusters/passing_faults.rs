@@ -4,14 +4,14 @@ use std::fs;
 use std::io;
 
 use jepsen_tests::cluster::admin::metric;
-use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release};
+use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 
 use crate::cli::output;
 use crate::fencing::copy_directory;
 use crate::refused_starts::{assert_unchanged, contents};
-use crate::repair::{SEGMENT, TIMEOUT, corrupt, file, refusal, start, wait_for_status, write_until_purged};
+use crate::repair::{SEGMENT, TIMEOUT, file, refusal, start, wait_for_status, write_until_purged};
 use crate::support::wait_until;
 
 /// Leaves an empty mount point in place of a member's subdirectory `name`.
@@ -170,96 +170,6 @@ fn a_member_keeps_the_committed_writes_that_its_cluster_has_lost() -> Result<(),
         assert!(recovered.status.success(), "{recovered:?}");
         cluster.restart(1).await?;
         assert!(has_node(&cluster, "lost").await);
-        Ok(())
-    })
-}
-
-/// Starts a cluster of release 0.5.0 that has `/kept`, and whose members can repair themselves.
-async fn start_released() -> Result<Cluster, Failure> {
-    let options = Options::members(3)
-        .build(Build::Released(Release::numbered("0.5.0")))
-        .flag("--checkpoint-seconds", 1);
-    let cluster = Cluster::start(options).await?;
-    wait_until("repairs are enabled", async || (1..=3).all(|id| file(&cluster, id, "log.vote").exists()))
-        .await;
-    create(&cluster, "/kept").await;
-    Ok(cluster)
-}
-
-/// Starts a member of release 0.5.0, which begins a repair alone, and stops it.
-async fn begin_released_repair(cluster: &mut Cluster, id: u64) -> Result<(), Failure> {
-    cluster.launch(id)?;
-    wait_for_status(cluster, id, "is repairing").await;
-    Ok(cluster.kill(id)?)
-}
-
-fn upgrade(cluster: &mut Cluster, ids: &[u64]) -> Result<(), Failure> {
-    for id in ids {
-        cluster.install(*id, Build::Current);
-        cluster.launch(*id)?;
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn members_that_release_0_5_0_has_left_waiting_resume() -> Result<(), Failure> {
-    run_local(async {
-        let mut cluster = start_released().await?;
-        write_until_purged(&cluster, 3).await;
-        // Only member 1 gets the last entry, so the others must vote for it while their own logs are shorter.
-        output(&cluster, &["cluster", "transfer", "1"]).await;
-        cluster.kill(2)?;
-        cluster.pause(3)?;
-        output(&cluster, &["--timeout", "1s", "create", "/uncommitted"]).await;
-        kill_all(&mut cluster)?;
-        // The second member moves its intact log aside.
-        for (id, name) in [(2, "log"), (3, "checkpoint")] {
-            unmount(&cluster, id, name)?;
-            begin_released_repair(&mut cluster, id).await?;
-            mount(&cluster, id, name)?;
-        }
-        upgrade(&mut cluster, &[1, 2, 3])?;
-        cluster.wait_all_ready().await?;
-        cluster.kill(1)?;
-        assert!(has_node(&cluster, "kept").await);
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn release_0_5_0_opens_a_repaired_directory_but_not_its_old_log() -> Result<(), Failure> {
-    run_local(async {
-        let mut cluster = start_released().await?;
-        cluster.kill(3)?;
-        cluster.install(3, Build::Current);
-        repair_on_mount_point(&mut cluster).await?;
-        cluster.install(3, Build::Released(Release::numbered("0.5.0")));
-        cluster.launch(2)?;
-        cluster.restart(3).await?;
-        assert!(has_node(&cluster, "acknowledged").await);
-
-        kill_all(&mut cluster)?;
-        mount(&cluster, 3, "log")?;
-        begin_released_repair(&mut cluster, 3).await
-    })
-}
-
-#[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn a_directory_that_both_releases_have_repaired_is_intact() -> Result<(), Failure> {
-    run_local(async {
-        let mut cluster = start_released().await?;
-        for build in [Build::Current, Build::Released(Release::numbered("0.5.0"))] {
-            cluster.kill(3)?;
-            corrupt(&file(&cluster, 3, SEGMENT))?;
-            cluster.install(3, build);
-            cluster.restart(3).await?;
-        }
-        kill_all(&mut cluster)?;
-        upgrade(&mut cluster, &[2, 3])?;
-        assert!(has_node(&cluster, "kept").await, "member 3 votes without another repair");
         Ok(())
     })
 }

@@ -6,11 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jepsen_tests::cluster::admin::{http_get, metric, status};
-use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release};
+use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate_storage::bootstrap_file::{self, BootstrapRecord};
-use quorate_storage::files::DiskFiles;
 
 use crate::cli::output;
 use crate::fencing::copy_directory;
@@ -142,23 +140,6 @@ fn a_member_whose_intact_log_lacks_acknowledged_entries_is_repaired() -> Result<
         assert!(output(&cluster, &["cluster", "check"]).await.contains("older copy of its disk"));
         cluster.kill(1)?;
         assert!(output(&cluster, &["ls", "/"]).await.contains("acknowledged"), "member 3 votes again");
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn a_release_without_repairs_refuses_a_directory_that_is_under_repair() -> Result<(), Failure> {
-    run_local(async {
-        let mut cluster = start(Options::members(3)).await?;
-        cluster.ids().into_iter().try_for_each(|id| cluster.kill(id))?;
-        let directory = file(&cluster, 3, "");
-        let record = bootstrap_file::read(&DiskFiles, &directory).expect("it is intact").expect("it exists");
-        bootstrap_file::write(&DiskFiles, &directory, &BootstrapRecord { is_repairing: true, ..record })
-            .expect("written");
-        cluster.install(3, Build::Released(Release::numbered("0.4.0")));
-        let refusal = refusal(&mut cluster, 3).await?;
-        assert!(refusal.contains("founding"), "{refusal}");
         Ok(())
     })
 }

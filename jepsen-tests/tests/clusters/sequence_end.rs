@@ -8,14 +8,12 @@ use quorate::recipes::Lock;
 use quorate_proto::v1;
 use quorate_proto::v1::bulk_client::BulkClient;
 
-use crate::cli::{output, wait};
+use crate::cli::output;
 
 #[test]
 fn the_end_of_sequence_numbers_is_reported_with_a_remedy_that_works() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;
-        wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"].as_u64() > Some(1))
-            .await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/lock", "").await?;
         let mut bulk =

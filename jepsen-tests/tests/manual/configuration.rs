@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quorate_server::config::{DEFAULT_FILE, Settings};
+use quorate_config::{DEFAULT_FILE, Settings};
 
 use crate::page_named;
 

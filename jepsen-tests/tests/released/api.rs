@@ -1,4 +1,4 @@
-//! Checks the gRPC API against each release's descriptors: no element is removed, and none changes its
+//! Checks the gRPC API against the last release's descriptors: no element is removed, and none changes its
 //! number, type, label, oneof or streaming mode.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::exceptions::{Incompatibility, assert_compatible};
-use super::{RELEASES, released};
+use super::{LAST, released};
 
 /// Maps the full name of each API element to the properties that clients depend on.
 type Elements = BTreeMap<String, String>;
@@ -91,11 +91,9 @@ fn differences(old: &Elements, new: &Elements) -> Vec<Incompatibility> {
 #[test]
 fn the_api_is_backward_compatible() {
     let new = elements(quorate_proto::FILE_DESCRIPTOR_SET);
-    for release in RELEASES {
-        let old = elements(&std::fs::read(released(release, "api.binpb")).expect("api.binpb is readable"));
-        assert!(old.len() > 300, "expected the whole API, found only {} elements", old.len());
-        assert_compatible(release, "api", &differences(&old, &new));
-    }
+    let old = elements(&std::fs::read(released(LAST, "api.binpb")).expect("api.binpb is readable"));
+    assert!(old.len() > 300, "expected the whole API, found only {} elements", old.len());
+    assert_compatible(LAST, "api", &differences(&old, &new));
 }
 
 #[test]

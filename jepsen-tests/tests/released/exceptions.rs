@@ -2,13 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jepsen_tests::cluster::Release;
-use quorate_core::cluster::version::NEWEST_VERSION;
-
 use super::{RELEASES, directory};
-
-/// Stands in exceptions.txt for each release whose newest cluster version is below this build's.
-const OLDER: &str = "older";
 
 /// The areas in which compatibility with earlier releases is tested. Each entry in exceptions.txt names one
 /// of them.
@@ -52,24 +46,16 @@ fn listed(release: &str, topic: &str) -> BTreeSet<String> {
     exceptions().iter().filter_map(|(name, _)| name.strip_prefix(&about)).map(str::to_owned).collect()
 }
 
-fn is_older(version: &str) -> bool {
-    Release::ALL
-        .iter()
-        .any(|release| release.version == version && release.cluster_version < NEWEST_VERSION.0)
-}
-
 /// Asserts that `incompatibilities` are exactly those that exceptions.txt allows for this release and topic.
 /// Panics if one is not listed there, or if a listed one did not occur.
 pub fn assert_compatible(release: &str, topic: &str, incompatibilities: &[Incompatibility]) {
     assert!(TOPICS.contains(&topic), "unknown topic {topic}");
     let about = format!("{release} {topic}: ");
     let excepted = listed(release, topic);
-    // These need not occur, because not every release has every field.
-    let general = if is_older(release) { listed(OLDER, topic) } else { BTreeSet::new() };
     let broken: BTreeSet<String> = incompatibilities.iter().map(|one| one.name.clone()).collect();
     let mut wrong: Vec<String> = incompatibilities
         .iter()
-        .filter(|one| !excepted.contains(&one.name) && !general.contains(&one.name))
+        .filter(|one| !excepted.contains(&one.name))
         .map(|one| {
             format!("incompatibility not listed in exceptions.txt: {about}{}\n    {}", one.name, one.found)
         })
@@ -85,7 +71,7 @@ fn every_exception_has_a_known_topic_and_a_reason() {
             name.split_once(": ").unwrap_or_else(|| panic!("the exception has no topic: {name}"));
         let (release, topic) =
             about.split_once(' ').unwrap_or_else(|| panic!("the exception has no release: {name}"));
-        assert!(release == OLDER || RELEASES.contains(&release), "unknown release: {name}");
+        assert!(RELEASES.contains(&release), "unknown release: {name}");
         assert!(TOPICS.contains(&topic), "unknown topic: {name}");
         assert!(reason.split(' ').count() > 2, "{name}: the reason must have at least three words");
     }

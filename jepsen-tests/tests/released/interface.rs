@@ -1,4 +1,4 @@
-//! Checks the external interface against each release: commands, flags, environment variables, configuration,
+//! Checks the external interface against the last release: commands, flags, environment variables, configuration,
 //! metrics, output and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -6,25 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use jepsen_tests::cluster::{Binaries, Cluster, Options, Release, Released, admin};
+use jepsen_tests::cluster::{Binaries, Cluster, Options, Released, admin};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
 use super::exceptions::{Incompatibility, assert_compatible};
 use super::recording::{replay, run};
-use super::{RELEASES, read, released};
-
-/// The flags that were renamed since an earlier release, as (old name, new name). The old name still works,
-/// but `--help` shows only the new one.
-const ALIASES: [(&str, &str); 7] = [
-    ("--from", "--to"),
-    ("--lasting", "--persistent"),
-    ("--panic", "--panic-threshold"),
-    ("--healthy", "--allow-healthy"),
-    ("--their-endpoints", "--remote-endpoints"),
-    ("--their-tls-ca", "--remote-tls-ca"),
-    ("--their-tls-server-name", "--remote-tls-server-name"),
-];
+use super::{LAST, read, released};
 
 /// Parses help text into a map from each option to its stable properties: environment variable, default and
 /// possible values.
@@ -81,45 +69,32 @@ fn options(help: &str) -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn released_commands_flags_and_variables_still_exist() {
     let binaries = Binaries::find().expect("the binaries are built");
-    for release in RELEASES {
-        let commands: BTreeMap<String, String> =
-            serde_json::from_str(&read(release, "help.json")).expect("help.json is valid JSON");
-        let mut incompatibilities = Vec::new();
-        for (command, old) in &commands {
-            let mut words = command.split(' ');
-            let program =
-                if words.next() == Some("quorated") { &binaries.quorated } else { &binaries.quorate };
-            let output =
-                Command::new(program).args(words.clone()).arg("-h").output().expect("the program starts");
-            if !output.status.success() {
-                incompatibilities
-                    .push(Incompatibility { name: command.clone(), found: "was removed".into() });
-                continue;
-            }
-            let new = options(&String::from_utf8_lossy(&output.stdout));
-            for (option, promised) in options(old) {
-                let name = format!("{command} {option}");
-                // Check that the program accepts the flag by passing it before `-h`. An unknown flag causes
-                // an error before the help is printed.
-                let is_accepted = || {
-                    let value = promised.contains("takes a value").then_some("1");
-                    let mut command = Command::new(program);
-                    command.args(words.clone()).arg(&option).args(value).arg("-h");
-                    command.output().expect("the program starts").status.success()
-                };
-                let renamed = ALIASES.iter().find(|(alias, _)| *alias == option && is_accepted());
-                // A required argument may become optional.
-                let optional = option.replace('<', "[").replace('>', "]");
-                match new.get(&option).or(new.get(&optional)).or_else(|| new.get(renamed?.1)) {
-                    None => incompatibilities.push(Incompatibility { name, found: "was removed".into() }),
-                    Some(new) => incompatibilities.extend(promised.difference(new).map(|lost| {
-                        Incompatibility { name: format!("{name}: {lost}"), found: format!("now: {new:?}") }
-                    })),
-                }
+    let commands: BTreeMap<String, String> =
+        serde_json::from_str(&read(LAST, "help.json")).expect("help.json is valid JSON");
+    let mut incompatibilities = Vec::new();
+    for (command, old) in &commands {
+        let mut words = command.split(' ');
+        let program = if words.next() == Some("quorated") { &binaries.quorated } else { &binaries.quorate };
+        let output = Command::new(program).args(words).arg("-h").output().expect("the program starts");
+        if !output.status.success() {
+            incompatibilities.push(Incompatibility { name: command.clone(), found: "was removed".into() });
+            continue;
+        }
+        let new = options(&String::from_utf8_lossy(&output.stdout));
+        for (option, promised) in options(old) {
+            let name = format!("{command} {option}");
+            // A required argument may become optional.
+            let optional = option.replace('<', "[").replace('>', "]");
+            match new.get(&option).or(new.get(&optional)) {
+                None => incompatibilities.push(Incompatibility { name, found: "was removed".into() }),
+                Some(new) => incompatibilities.extend(promised.difference(new).map(|lost| Incompatibility {
+                    name: format!("{name}: {lost}"),
+                    found: format!("now: {new:?}"),
+                })),
             }
         }
-        assert_compatible(release, "commands", &incompatibilities);
     }
+    assert_compatible(LAST, "commands", &incompatibilities);
 }
 
 #[test]
@@ -151,19 +126,17 @@ fn configuration_keys_keep_their_defaults() {
     let mut print = Command::new(Binaries::find().expect("the binaries are built").quorated);
     let output = print.args(["config", "--print-default"]).output().expect("quorated starts");
     let new = settings(&String::from_utf8_lossy(&output.stdout));
-    for release in RELEASES {
-        let old = settings(&read(release, "quorate.default.toml"));
-        assert!(old.len() > 30, "{old:?}");
-        let broken = old.iter().filter_map(|(key, default)| {
-            let found = match new.get(key) {
-                None => "was removed".into(),
-                Some(is) if default.is_some() && is != default => format!("was {default:?}, is {is:?}"),
-                Some(_) => return None,
-            };
-            Some(Incompatibility { name: key.clone(), found })
-        });
-        assert_compatible(release, "configuration", &broken.collect::<Vec<_>>());
-    }
+    let old = settings(&read(LAST, "quorate.default.toml"));
+    assert!(old.len() > 30, "{old:?}");
+    let broken = old.iter().filter_map(|(key, default)| {
+        let found = match new.get(key) {
+            None => "was removed".into(),
+            Some(is) if default.is_some() && is != default => format!("was {default:?}, is {is:?}"),
+            Some(_) => return None,
+        };
+        Some(Incompatibility { name: key.clone(), found })
+    });
+    assert_compatible(LAST, "configuration", &broken.collect::<Vec<_>>());
 }
 
 /// Parses a metrics page into each metric's type and label names.
@@ -187,9 +160,9 @@ fn metrics(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-fn assert_metrics_compatible(release: &str, page: &str) {
+fn assert_metrics_compatible(page: &str) {
     let new = metrics(page);
-    let text = read(release, "metrics.txt");
+    let text = read(LAST, "metrics.txt");
     let broken = text.lines().filter_map(|line| {
         let (name, promised) = line.split_once(' ').expect("each line has a name and a type");
         let Some(new) = new.get(name) else {
@@ -198,17 +171,14 @@ fn assert_metrics_compatible(release: &str, page: &str) {
         let lost = promised.split(' ').any(|word| !new.contains(word));
         lost.then(|| Incompatibility { name: name.into(), found: format!("was {promised}, is {new:?}") })
     });
-    assert_compatible(release, "metrics", &broken.collect::<Vec<_>>());
+    assert_compatible(LAST, "metrics", &broken.collect::<Vec<_>>());
 }
 
-/// Starts a one-member cluster with the default configuration file of `release`. Waits until the member's
+/// Starts a one-member cluster with the default configuration file of the release. Waits until the member's
 /// address appears in the znode `/zookeeper/config`.
-async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
-    let file = released(release, "quorate.default.toml").display().to_string();
-    // The responses were recorded without a configuration file. The default file of release 0.2.0 restricts
-    // administration to roles, so override that setting.
-    let cluster =
-        Cluster::start(Options::members(1).flag("--config", file).flag("--admin-access", "anyone")).await?;
+async fn fresh(quorate: &Path) -> Result<Cluster, RunError> {
+    let file = released(LAST, "quorate.default.toml").display().to_string();
+    let cluster = Cluster::start(Options::members(1).flag("--config", file)).await?;
     let started = Instant::now();
     let arguments = ["get".to_owned(), "/zookeeper/config".to_owned()];
     loop {
@@ -225,15 +195,15 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
 }
 
 /// Starts the current server, and uses the CLI binary `quorate` to replay the commands that were recorded
-/// with `release`. Asserts that the output matches the recording, apart from the differences that
+/// with the release. Asserts that the output matches the recording, apart from the differences that
 /// exceptions.txt allows under `topic`. Returns the server's metrics page.
-async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
-    let mut cluster = fresh(release, quorate).await?;
+async fn replay_commands(topic: &str, quorate: &Path) -> Result<String, RunError> {
+    let mut cluster = fresh(quorate).await?;
     std::fs::write(cluster.base_dir().join("keys"), "one\ntwo\nthree\n")?;
     // Reserve ports for a member that is never started, so that no other process uses them.
     let spare = cluster.add_slot(2, true)?.client.clone();
     let names = HashMap::from([("folder", cluster.base_dir().display().to_string()), ("spare", spare)]);
-    assert_compatible(release, topic, &replay(release, "fresh", quorate, &cluster.member(1).client, &names));
+    assert_compatible(LAST, topic, &replay(LAST, "fresh", quorate, &cluster.member(1).client, &names));
     let (_, page) =
         admin::http_get(&cluster.member(1).http, "/metrics").await.expect("the member serves /metrics");
     Ok(page)
@@ -241,39 +211,32 @@ async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<S
 
 #[test]
 fn command_output_and_metrics_match_the_release() -> Result<(), RunError> {
-    RELEASES.iter().try_for_each(|release| {
-        let quorate = Binaries::find()?.quorate;
-        assert_metrics_compatible(release, &run_local(replay_commands(release, "fresh", &quorate))?);
-        Ok(())
-    })
+    let quorate = Binaries::find()?.quorate;
+    assert_metrics_compatible(&run_local(replay_commands("fresh", &quorate))?);
+    Ok(())
 }
 
 #[test]
 fn membership_command_output_matches_the_release() -> Result<(), RunError> {
-    RELEASES.iter().try_for_each(|release| {
-        run_local(async {
-            let quorate = Binaries::find()?.quorate;
-            let mut cluster = fresh(release, &quorate).await?;
-            let joiner = cluster.add_slot(2, true)?;
-            let names = HashMap::from([("peer", joiner.peer.clone()), ("joiner", joiner.client.clone())]);
-            cluster.launch(2)?;
-            assert_compatible(
-                release,
-                "members",
-                &replay(release, "members", &quorate, &cluster.member(1).client, &names),
-            );
-            Ok(())
-        })
+    run_local(async {
+        let quorate = Binaries::find()?.quorate;
+        let mut cluster = fresh(&quorate).await?;
+        let joiner = cluster.add_slot(2, true)?;
+        let names = HashMap::from([("peer", joiner.peer.clone()), ("joiner", joiner.client.clone())]);
+        cluster.launch(2)?;
+        assert_compatible(
+            LAST,
+            "members",
+            &replay(LAST, "members", &quorate, &cluster.member(1).client, &names),
+        );
+        Ok(())
     })
 }
 
-/// Runs each earlier release's CLI against the current server. This also tests that release's SDK, which the
+/// Runs the last release's CLI against the current server. This also tests that release's SDK, which the
 /// CLI uses for locks, elections, registrations and watches.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn released_binaries_work_with_the_current_server() -> Result<(), RunError> {
-    Release::ALL.into_iter().try_for_each(|release| {
-        let quorate = &Released::find(release)?.binaries.quorate;
-        run_local(replay_commands(release.version, "programs", quorate)).map(drop)
-    })
+    run_local(replay_commands("programs", &Released::find()?.quorate)).map(drop)
 }

@@ -1,5 +1,5 @@
-//! Backward compatibility: the current build still reads each release's data, and keeps its interfaces and
-//! output.
+//! Backward compatibility: the current build still reads each release's data, and keeps the last release's
+//! interfaces and output.
 //!
 //! jepsen-tests/released holds the fixtures recorded from each release, and the exceptions. Its README.md
 //! explains how they are generated.
@@ -12,8 +12,13 @@ mod stored;
 
 use std::path::{Path, PathBuf};
 
-/// The releases that this build must stay compatible with.
-const RELEASES: [&str; 9] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"];
+use jepsen_tests::cluster::Released;
+
+/// The release whose interfaces this build must keep.
+const LAST: &str = Released::VERSION;
+/// The releases whose data this build must open.
+const RELEASES: [&str; 10] =
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", LAST];
 
 /// Returns the path of one of a release's fixtures.
 fn released(release: &str, file: &str) -> PathBuf {

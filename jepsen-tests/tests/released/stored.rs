@@ -69,22 +69,3 @@ fn a_released_snapshot_restores_completely() -> Result<(), RunError> {
         succeed(restore.arg("--data-dir").arg(&cluster.member(1).data_dir));
     })
 }
-
-#[test]
-fn no_client_can_grant_itself_admin_at_the_released_cluster_version() -> Result<(), RunError> {
-    run_local(async {
-        let mut cluster = Cluster::prepare(Options::members(1).flag("--admin-access", "roles"))?;
-        unpack(RELEASES[0], "stopped", &cluster);
-        cluster.restart(1).await?;
-        let quorate = Binaries::find()?.quorate;
-        let grant = |endpoint: &str| {
-            let mut command = Command::new(&quorate);
-            command.args(["--endpoints", endpoint, "role", "grant", "admin", "world:anyone"]);
-            command
-        };
-        let rejected = grant(&cluster.member(1).client).output().expect("quorate starts");
-        assert!(String::from_utf8_lossy(&rejected.stderr).contains("only the role admin"), "{rejected:?}");
-        succeed(&mut grant(&format!("unix:{}/admin.sock", cluster.member(1).data_dir.display())));
-        Ok(())
-    })
-}

@@ -1,11 +1,11 @@
-"""The libraries share locks and shards with those of 0.7.0, which use no session, of 0.8.0, which poll, and of 0.9.0.
+"""The libraries share locks and shards with those of the last release, which keep working through a rolling upgrade.
 
-A driver that is named after a release has its program and its library. A `rebuilt` one is 0.8.0's program with this library.
+A `released` driver has that release's program and library. A `rebuilt` one has its program and this library. The
+release's `quorate` stands for its Rust SDK, and WHEEL can name its Python SDK.
 """
 
 import os
 import signal
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,23 +13,15 @@ from contextlib import contextmanager
 
 import pytest
 
-from support import builds
 from support.cluster import Cluster
-from support.polling import TIMEOUT, eventually
+from support.command_line import Quorate, run
+from support.polling import eventually
 
-from . import programs, workload
+from ..released.recorded import recorded_cluster
+from . import workload
 from .driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusive
 
-RELEASED = [f"{language}-{release}" for language in LANGUAGES for release in ("0.7.0", "0.8.0")]
-REBUILT = [f"{language}-rebuilt" for language in LANGUAGES]
-LATEST = [f"{language}-0.9.0" for language in LANGUAGES]
-DRIVERS = RELEASED + LATEST + REBUILT
-
-
-@pytest.fixture
-def old_server(released):
-    """The server of 0.8.0, the last release whose cluster version is too old for these libraries."""
-    return released.parent / builds.release_commit("0.8.0") / "quorated"
+DRIVERS = [f"{language}-{generation}" for generation in ("released", "rebuilt") for language in LANGUAGES]
 
 
 @pytest.fixture
@@ -87,56 +79,73 @@ def calling(drivers, holders):
         list(callers)
 
 
-def upgrade_and_roll_back(cluster, drivers, earlier_server):
-    """Restarts all members with this build, the earlier one, and this one again, while the drivers work."""
-    workload.hold_and_wait(cluster, drivers)
+def roll(cluster, drivers, programs):
+    """Restarts all members with each program in turn, while the drivers work."""
     held = [driver.held() for driver in drivers]
-    with workload.writing(drivers), calling(drivers, workload.settle(cluster, drivers)):
-        for program in os.environ["QUORATED"], earlier_server, os.environ["QUORATED"]:
-            for index in range(3):
-                cluster.kill(index, signal.SIGTERM)
-                cluster.restart(index, program)
-            # A lease that this release does not renew is lost by then.
-            time.sleep(TTL + 2)
-            assert [driver.held() for driver in drivers] == held
-        cluster.cli.run("cluster", "upgrade")
+    for program in programs:
+        for index in range(3):
+            cluster.kill(index, signal.SIGTERM)
+            cluster.restart(index, program)
+        # A lease that this release does not renew is lost by then.
+        time.sleep(TTL + 2)
+        assert [driver.held() for driver in drivers] == held
+
+
+def assert_still_fenced(drivers):
     for driver in drivers:
-        driver("fenced", f"/locks/{driver}", f"/alive-{driver}", "still")
-
-
-def test_a_rolling_upgrade_from_the_last_release_and_back_loses_no_write_lock_or_call(stack, released):
-    cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
-    cluster.cli.run("cluster", "upgrade")
-    names = [name for name in DRIVERS if not name.endswith("0.7.0")]
-    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in names]
-    upgrade_and_roll_back(cluster, drivers, released / "quorated")
+        driver("fenced", f"/locks/{driver}", f"/{driver}", "still")
     assert_exclusive(drivers)
 
 
-def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, old_server):
-    cluster = stack.enter_context(Cluster(3, program=old_server))
-    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in RELEASED]
-    upgrade_and_roll_back(cluster, drivers, old_server)
-
-    successors = [stack.enter_context(Driver(name, cluster.endpoints)) for name in REBUILT]
-    for driver in successors:
-        driver("register", "orders", SHARDS)
-    for driver in drivers:
-        driver("leave", "orders")
-        workload.route(successors[0])
-    workload.settle(cluster, successors)
-    assert_exclusive(drivers + successors)
+@contextmanager
+def holding_with_released_sdk(cluster, released):
+    """Holds a lock with the release's `quorate`, which exits if it loses the lock."""
+    cli = Quorate(cluster.endpoints)
+    cli.command[0] = released / "quorate"
+    with cli.holding("/locks/released-cli") as holder:
+        yield
+        assert holder.poll() is None
 
 
-@pytest.mark.parametrize("name", REBUILT)
-def test_the_library_names_the_remedy_until_the_cluster_version_is_raised(stack, old_server, name):
-    cluster = stack.enter_context(Cluster(1, program=old_server))
-    cluster.cli.run("cluster", "upgrade")
-    for _ in "the old member", "the new member":
-        command = [programs.driver(name), cluster.endpoints[0], name, "10000"]
-        ended = subprocess.run(command, input="", capture_output=True, text=True, timeout=TIMEOUT, check=False)
-        assert "quorate cluster upgrade" in ended.stderr, ended
+def test_a_rolling_upgrade_from_the_last_release_and_back_loses_no_write_lock_or_call(stack, released):
+    old, new = released / "quorated", os.environ["QUORATED"]
+    cluster = stack.enter_context(Cluster(3, program=old))
+    run(released / "quorate", "--endpoints", cluster.admin_socket, "cluster", "upgrade")
+    callers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in DRIVERS]
+    workload.hold_and_wait(cluster, callers)
+    holders = workload.settle(cluster, callers)
+    python = stack.enter_context(Driver("python", cluster.endpoints))
+    hold(cluster, [python])
+    drivers = [*callers, python]
+    with holding_with_released_sdk(cluster, released), workload.writing(drivers), calling(callers, holders):
+        roll(cluster, drivers, [new, old, new])
+        cluster.cli.run("cluster", "upgrade")
+    assert_still_fenced(drivers)
+
+
+@pytest.mark.parametrize(("data", "version"), [("0.8.0", 7), ("0.2.0", 2)])
+def test_the_same_holds_for_the_last_release_at_an_older_cluster_version(stack, released, data, version):
+    old, new = released / "quorated", os.environ["QUORATED"]
+    cluster = stack.enter_context(recorded_cluster(data, program=old))
+    assert cluster.status()["rules_version"] == version
+    # The libraries for Go and Java cannot connect until the first upgraded member has raised the version.
+    early = [stack.enter_context(Driver("python", cluster.endpoints))]
+    hold(cluster, early)
+    with holding_with_released_sdk(cluster, released), workload.writing(early):
         cluster.kill(0, signal.SIGTERM)
-        cluster.restart(0, os.environ["QUORATED"])
-    cluster.cli.run("cluster", "upgrade")
-    stack.enter_context(Driver(name, cluster.endpoints))("ephemeral", "/here")
+        cluster.restart(0, new)
+        assert cluster.status()["rules_version"] == 8
+        late = [stack.enter_context(Driver(f"{language}-released", cluster.endpoints)) for language in LANGUAGES]
+        hold(cluster, late)
+        with workload.writing(late):
+            roll(cluster, early + late, [new, old, new])
+    assert_still_fenced(early + late)
+
+
+def hold(cluster, drivers):
+    """Each driver holds a lock, and watches its node."""
+    for driver in drivers:
+        cluster.superuser.run("create", f"/{driver}", "0")
+        driver("watch", f"/{driver}")
+        driver("lock", f"/locks/{driver}")
+        driver.wait_for(f"/locks/{driver}")

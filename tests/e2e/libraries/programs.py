@@ -15,7 +15,7 @@ LIBRARY_PATHS = ("client/go", "client/java", "proto/proto")
 
 @cache
 def driver(name: str) -> Path:
-    """Returns a client's driver. generations_test.py explains the names that end in a release or in `-rebuilt`."""
+    """Returns a client's driver. generations_test.py explains the names that end in `-released` or `-rebuilt`."""
     match name.split("-"):
         case ["rust"]:
             return builds.rust_example("driver")
@@ -23,20 +23,16 @@ def driver(name: str) -> Path:
             return builds.python_program(HERE / "python/main.py")
         case ["kazoo"]:
             return builds.python_program(HERE.parent / "recovery/kazoo_driver.py")
-        case [language, generation]:
-            version = "0.8.0" if generation == "rebuilt" else generation
-            # The drivers had another directory before 0.9.0.
-            sources = "compat-tests/libraries" if version in ("0.7.0", "0.8.0") else "tests/e2e/libraries"
-            old = builds.released_sources(builds.release_commit(version), *LIBRARY_PATHS, sources)
-            return build(language, old / sources, libraries() if generation == "rebuilt" else old)
+        case [language, "released" | "rebuilt" as generation]:
+            old = builds.released_sources(*LIBRARY_PATHS, "tests/e2e/libraries")
+            return build(language, old / "tests/e2e/libraries", libraries() if generation == "rebuilt" else old)
         case _:
             return build(name, HERE, libraries())
 
 
 def libraries() -> Path:
-    """Returns the tree with the Go and Java libraries under test: the checkout, or the release in $LIBRARIES."""
-    version = os.environ.get("LIBRARIES")
-    return builds.released_sources(builds.release_commit(version), *LIBRARY_PATHS) if version else ROOT
+    """Returns the tree with the Go and Java libraries under test: the checkout, or the last release if $LIBRARIES is set."""
+    return builds.released_sources(*LIBRARY_PATHS) if os.environ.get("LIBRARIES") else ROOT
 
 
 def build(language: str, drivers: Path, tree: Path) -> Path:

@@ -7,7 +7,7 @@ import pytest
 
 from support.command_line import QUORATE, run
 
-from .data_test import FIXTURES, RELEASES
+from .recorded import FIXTURES, RELEASES
 
 
 # Release 0.1.0 had no backups.

@@ -2,22 +2,17 @@
 
 import json
 import os
-import tempfile
-from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
-from support.cluster import Servers
 from support.command_line import Quorate, run
-from support.polling import TIMEOUT
-from support.tools import ROOT, locked
+from support.polling import TIMEOUT, eventually
 
-FIXTURES = ROOT / "jepsen-tests/released"
-RELEASES = sorted(path.name for path in FIXTURES.glob("[0-9]*"))
-# Each member's client port. Its ports for peers, HTTP and Consul's API follow.
-PORTS = {1: 25300, 2: 25310, 3: 25320}
-ENDPOINTS = [f"127.0.0.1:{port}" for port in PORTS.values()]
+from .recorded import ENDPOINTS, PORTS, RELEASES, recorded_cluster
+
+# Members serve only from this cluster version. They go no further by themselves, so that a rollback stays possible.
+MINIMUM_VERSION = 8
 COMMANDS = {
     "history": "config history app.timeouts",
     "policy": "service policy orders",
@@ -36,30 +31,27 @@ DERIVED_LIMITS = ("call_bytes", "queue_bytes", "watch_bytes", "response_bytes")
 anonymous = Quorate(ENDPOINTS)
 
 
-@pytest.fixture(autouse=True)
-def recorded_ports():
-    """The data contains the members' ports, so only one run at a time can use it."""
-    with locked(Path(tempfile.gettempdir(), "quorate-released-ports.lock")):
-        yield
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_quorum_raises_the_cluster_version_and_an_absent_member_follows(release):
+    with recorded_cluster(release, count=2) as members:
+        assert members.status()["rules_version"] == MINIMUM_VERSION
+        members.superuser.run("create", "/while-one-is-down", "written")
+        members.add_member()
+        members.start(2)
+        members.wait_until_ready()
+        assert_equal_at_the_minimum_version(members)
+        returned = Quorate([f"unix:{members.directory}/3/admin.sock"])
+        assert returned("get", "/while-one-is-down")["data"] == "written"
+        check_nodes(returned, json.loads((members.directory / "expected.json").read_text()))
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_nothing_that_a_release_stored_is_missing(release):
-    members = Servers()
-    data = members.directory
-    run("tar", "--extract", "--file", FIXTURES / release / "cluster.tar.xz", "--directory", data)
-    initial = ",".join(f"{member}=127.0.0.1:{port + 1}/127.0.0.1:{port}" for member, port in PORTS.items())
-    for member, port in PORTS.items():
-        command = [os.environ["QUORATED"], "serve", f"--member-id={member}", f"--data-dir={data}/{member}"]
-        for offset, listener in enumerate(("client", "peer", "http", "consul")):
-            command.append(f"--{listener}-listen=127.0.0.1:{port + offset}")
-        members.commands.append([*command, f"--initial-cluster={initial}"])
-        members.probes.append((port + 2, "/readyz"))
-    recorded = json.loads((data / "expected.json").read_text())
     version = tuple(map(int, release.split(".")))
-
-    with members:
-        superuser = Quorate([f"unix:{data}/1/admin.sock"])
+    with recorded_cluster(release) as members:
+        data, superuser = members.directory, members.superuser
+        recorded = json.loads((data / "expected.json").read_text())
+        assert_equal_at_the_minimum_version(members)
         superuser.run("sync")
         check_nodes(superuser, recorded)
         check_commands(superuser, recorded)
@@ -80,6 +72,16 @@ def test_nothing_that_a_release_stored_is_missing(release):
         if version >= (0, 5):
             anonymous.run("import", "file", data / "subtree.json", "--path=/copy")
             assert read("/copy/er/than/most") == "ünïcode ✓"
+
+
+def assert_equal_at_the_minimum_version(members):
+    def at_one_index():
+        status = members.status()
+        return status if len({member.get("applied_index") for member in status["members"]}) == 1 else None
+
+    status = eventually(at_one_index)
+    assert status["rules_version"] == MINIMUM_VERSION
+    assert [member["digest"] for member in status["members"]] == [status["members"][0]["digest"]] * 3
 
 
 def check_nodes(superuser, recorded):

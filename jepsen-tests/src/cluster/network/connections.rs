@@ -2,8 +2,7 @@
 //!
 //! Both backends of the virtual network (the software switch and the TCP proxies) record the connections that
 //! they carry in a [`Connections`] table. The first eight bytes of a connection identify its
-//! [`ConnectionKind`]. The kind is unknown if the connection uses TLS, or if either member runs release
-//! 0.1.0.
+//! [`ConnectionKind`]. The kind is unknown if the connection uses TLS.
 
 use std::collections::HashMap;
 

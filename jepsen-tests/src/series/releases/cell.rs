@@ -29,10 +29,8 @@ const NARROW_BITS_PER_SECOND: u64 = 2_000_000;
 const WARM_UP: Duration = Duration::from_secs(10);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION_TIMEOUT_LONG: Duration = Duration::from_secs(40);
-/// A build may be without commits, or ready while cut off, for this much longer than the best release.
+/// A build may be without commits, or ready while cut off, for this much longer than the last release.
 const TOLERANCE: Duration = Duration::from_secs(3);
-/// Earlier releases do not serve while all members are starved, so their costs are not those of the fault.
-const FIRST_VERSION_FOR_STARVATION: u32 = 8;
 const JOINING_MEMBER: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -116,16 +114,6 @@ impl Cell {
             && self.activity == Activity::None
             && self.victim != Victim::All
             && (is_usual || self.fault == Fault::CutOff)
-    }
-
-    /// Returns whether a build's costs are a standard for the others.
-    pub fn can_compare_with(self, build: Build) -> bool {
-        match build {
-            Build::Released(release) if self.condition == Condition::StarvedAll => {
-                release.cluster_version >= FIRST_VERSION_FOR_STARVATION
-            }
-            _ => true,
-        }
     }
 
     pub fn is_worse(self, own: &Costs, other: &Costs) -> bool {

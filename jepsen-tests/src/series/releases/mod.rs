@@ -1,4 +1,4 @@
-//! Compares this build with released binaries, on real processes: each lasting fault during each routine activity,
+//! Compares this build with the last release, on real processes: each lasting fault during each routine activity,
 //! and under each standing condition.
 //!
 //! A rule that was added for one fault tends to fail when a second thing happens. The simulator's comparison cannot see
@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use self::cell::{Activity, Cell, Condition, Costs, Fault, Victim};
-use crate::cluster::{Build, Release};
+use crate::cluster::Build;
 use crate::parallel::{self, side_by_side};
 use crate::run_local;
 use crate::scenarios::Failure;
@@ -23,9 +23,6 @@ const ATTEMPTS: usize = 2;
 /// The arguments of the `releases` command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// The build to test, followed by those to compare it with. Each is `current`, or a release's version.
-    #[arg(long, value_delimiter = ',', value_parser = parse_build, default_value = "current,0.9.0,0.8.0")]
-    builds: Vec<Build>,
     /// The faults, comma-separated. Default: all.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
@@ -66,11 +63,11 @@ pub fn main(plan: &Plan) -> ExitCode {
         cells = fastrand::Rng::with_seed(plan.seed).choose_multiple(cells, count);
     }
     println!(
-        "For each build: seconds without commits / sessions lost / seconds to catch up / seconds ready while cut off"
+        "For this build and the last release: seconds without commits / sessions lost / seconds to catch up / seconds ready while cut off"
     );
     let failed = Mutex::new(0_usize);
     parallel::for_each(plan.jobs, cells.iter(), |cell| {
-        if !passes(*cell, &plan.builds) {
+        if !passes(*cell) {
             *failed.lock() += 1;
         }
     });
@@ -80,9 +77,9 @@ pub fn main(plan: &Plan) -> ExitCode {
 }
 
 /// Runs a cell, and prints a row for each attempt.
-fn passes(cell: Cell, builds: &[Build]) -> bool {
+fn passes(cell: Cell) -> bool {
     (0..ATTEMPTS).any(|_| {
-        let runs = side_by_side(builds, |build| run_local(cell.run(*build)));
+        let runs = side_by_side(&[Build::Current, Build::Released], |build| run_local(cell.run(*build)));
         let costs = match Result::<Vec<Costs>, Failure>::from_iter(runs) {
             Ok(costs) => costs,
             Err(failure) => {
@@ -90,8 +87,7 @@ fn passes(cell: Cell, builds: &[Build]) -> bool {
                 return false;
             }
         };
-        let mut standards = builds.iter().zip(&costs).filter(|(build, _)| cell.can_compare_with(**build));
-        let is_worse = standards.any(|(_, other)| cell.is_worse(&costs[0], other));
+        let is_worse = cell.is_worse(&costs[0], &costs[1]);
         let columns = Vec::from_iter(costs.iter().map(Costs::to_string));
         println!("{cell}: {}{}", columns.join(" | "), if is_worse { "  WORSE" } else { "" });
         !is_worse
@@ -100,12 +96,4 @@ fn passes(cell: Cell, builds: &[Build]) -> bool {
 
 fn or_all<T: ValueEnum>(chosen: &[T]) -> &[T] {
     if chosen.is_empty() { T::value_variants() } else { chosen }
-}
-
-fn parse_build(text: &str) -> Result<Build, &'static str> {
-    let release = Release::ALL.into_iter().find(|release| release.version == text);
-    match text {
-        "current" => Ok(Build::Current),
-        _ => release.map(Build::Released).ok_or("expected `current`, or a release such as 0.6.0"),
-    }
 }

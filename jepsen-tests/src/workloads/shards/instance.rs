@@ -3,22 +3,20 @@
 //! It has its own thread and runtime. Blocking the thread pauses the SDK like a stopped process, and dropping the
 //! runtime ends it without cleanup, like a crash. Its connections pass through relays that can stall.
 //!
-//! An instance uses the SDK, only [stubs](super::stub), or a released SDK in a process of its own.
+//! An instance uses the SDK, or only [stubs](super::stub).
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate::registry::{Instance, ManagedRegistration, ShardEvent, ShardOptions, shard_key};
 use quorate::{Client, balance};
 use quorate_proto::v1;
 use quorate_proto::v1::registry_client::RegistryClient;
-use tokio::io::{AsyncBufReadExt, BufReader, copy_bidirectional};
+use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -31,8 +29,6 @@ use crate::workloads::SESSION_TIMEOUT;
 pub(super) const SHARDS: u32 = 32;
 /// The worker whose instance starts alone, and is cut off while the others join.
 pub(super) const FIRST: Process = 1;
-/// The variable that names the program of released/build-sdk.sh.
-const RELEASED_VARIABLE: &str = "QUORATE_RELEASED_SHARDS";
 pub(super) const SERVICE: &str = "store";
 /// How often an instance checks what it owns.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
@@ -154,16 +150,10 @@ impl Incarnation {
         let id = format!("store-{}", self.process);
         let instance =
             Instance { generation: self.generation, ..Instance::new(&id, "127.0.0.1", random.u16(1..)) };
-        match (self.process % 3, std::env::var_os(RELEASED_VARIABLE)) {
-            (2, _) if self.variant != Variant::Advisory => {
-                self.run_stubs(instance, endpoints, &is_cut, random).await
-            }
-            // The releases alternate, so that an even placement changes to the ring and back.
-            (0, Some(program)) if self.variant != Variant::Advisory && self.generation % 2 == 1 => {
-                self.run_released(program, instance, endpoints, &is_cut, random).await
-            }
-            _ => self.run_sdk(instance, endpoints, &is_cut, random).await,
+        if self.process % 3 == 2 && self.variant != Variant::Advisory {
+            return self.run_stubs(instance, endpoints, &is_cut, random).await;
         }
+        self.run_sdk(instance, endpoints, &is_cut, random).await
     }
 
     async fn run_stubs(
@@ -214,40 +204,6 @@ impl Incarnation {
         tokio::select! {
             ended = self.inject_faults(leave, is_cut, random.fork(), sample) => ended,
             ended = holdings.renew(&members, request, &has_left, random) => Ok(ended?),
-        }
-    }
-
-    async fn run_released(
-        &self,
-        program: OsString,
-        instance: Instance,
-        endpoints: Vec<String>,
-        is_cut: &watch::Sender<bool>,
-        mut random: fastrand::Rng,
-    ) -> Outcome {
-        let mut command = tokio::process::Command::new(program);
-        command
-            .args([instance.id, instance.generation.to_string(), random.u16(1..).to_string()])
-            .args(endpoints);
-        let mut child =
-            command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("the released instance starts");
-        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        // Each conversion errs towards a shorter ownership.
-        let (early, wall, late) = (Instant::now(), UNIX_EPOCH.elapsed()?, Instant::now());
-        let samples = async {
-            while let Some(line) = lines.next_line().await? {
-                let (before, after, tokens): (u64, u64, Vec<u64>) = serde_json::from_str(&line)?;
-                let before = early + Duration::from_micros(before).saturating_sub(wall);
-                let after = late + Duration::from_micros(after).saturating_sub(wall);
-                for (shard, token) in (0..).zip(tokens) {
-                    self.record(shard, before, (token != 0).then_some(Some(token)), after);
-                }
-            }
-            Ok(())
-        };
-        tokio::select! {
-            ended = self.inject_faults(async { Ok(()) }, is_cut, random, || {}) => ended,
-            ended = samples => ended,
         }
     }
 

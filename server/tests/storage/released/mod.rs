@@ -11,7 +11,11 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RELEASES: [&str; 9] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"];
+/// The release whose members can form a cluster with this build.
+const LAST: &str = "0.9.1";
+/// The releases whose files this build must read.
+const RELEASES: [&str; 10] =
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", LAST];
 
 /// Returns the path of a release's fixture file.
 fn released(release: &str, file: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-//! Tests that peer messages recorded from released builds decode to the same values and re-encode unchanged.
+//! Tests that peer messages recorded from the last release decode to the same values and re-encode unchanged.
 //!
 //! Each recorded message is stored with its expected decoded value, as JSON. To generate these values for a
 //! release, run the ignored test `write_down_what_messages_mean` once on that release's commit.
@@ -16,21 +16,7 @@ use quorate_storage::types::{TypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{RELEASES, released};
-
-/// Type and field names that were renamed after the messages were recorded, as (old, new) pairs. These names
-/// are not part of the wire format.
-const RENAMED: [(&str, &str); 9] = [
-    ("Founding", "Bootstrap"),
-    ("birth", "incarnation_id"),
-    ("births", "incarnation_ids"),
-    ("is_founder", "is_initial_member"),
-    ("BeginsAnew", "ResetLearner"),
-    ("Greet", "Handshake"),
-    ("Greeted", "Handshake"),
-    ("Touched", "Touch"),
-    ("ending", "withheld"),
-];
+use super::{LAST, released};
 
 /// A recorded message.
 #[derive(Serialize, Deserialize)]
@@ -52,7 +38,7 @@ fn read(message: &Message) -> (String, Vec<u8>) {
         ("Append", "request") => read_as::<AppendEntriesRequest<TypeConfig>>(bytes),
         ("Append", _) => read_as::<StreamAppendResult<TypeConfig>>(bytes),
         ("Propose", "request") => read_as::<Vec<bytes::Bytes>>(bytes),
-        // A reading of the leader's clock. Releases before 0.5.0 send nothing in this direction.
+        // A reading of the leader's clock.
         ("Propose", _) => read_as::<u64>(bytes),
         ("Snapshot", "request") => read_as::<SnapshotOffer>(bytes),
         ("Snapshot", _) => read_as::<Vote>(bytes),
@@ -77,27 +63,22 @@ fn from_hex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-fn messages(release: &str) -> Vec<Message> {
-    let text = fs::read_to_string(released(release, "peers.jsonl")).expect("readable");
+fn messages() -> Vec<Message> {
+    let text = fs::read_to_string(released(LAST, "peers.jsonl")).expect("readable");
     text.lines().map(|line| serde_json::from_str(line).expect("a message a line")).collect()
 }
 
 #[test]
 fn released_peer_messages_round_trip() {
-    for release in RELEASES {
-        let mut kinds = BTreeSet::new();
-        for message in messages(release) {
-            let (means, bytes) = read(&message);
-            let expected = RENAMED.iter().fold(message.means, |json, (old, new)| {
-                json.replace(&format!("{old:?}"), &format!("{new:?}"))
-            });
-            assert_eq!(means, expected, "{release}: {} {} {}", message.method, message.way, message.bytes);
-            assert!(bytes == from_hex(&message.bytes), "{release}: re-encodes to different bytes: {means}");
-            kinds.insert((message.method, message.way));
-        }
-        kinds.remove(&("Propose".to_owned(), "answer".to_owned()));
-        assert_eq!(kinds.len(), 7, "the fixture covers all message types: {kinds:?}");
+    let mut kinds = BTreeSet::new();
+    for message in messages() {
+        let (means, bytes) = read(&message);
+        assert_eq!(means, message.means, "{} {} {}", message.method, message.way, message.bytes);
+        assert!(bytes == from_hex(&message.bytes), "re-encodes to different bytes: {means}");
+        kinds.insert((message.method, message.way));
     }
+    kinds.remove(&("Propose".to_owned(), "answer".to_owned()));
+    assert_eq!(kinds.len(), 7, "the fixture covers all message types: {kinds:?}");
 }
 
 /// Checks the encoding of messages that healthy members rarely send. The expected enum variant numbers are
@@ -113,15 +94,13 @@ fn rare_peer_messages_keep_their_encoding() {
 #[test]
 #[ignore = "run only to create the fixture of a new release, on its commit"]
 fn write_down_what_messages_mean() {
-    for release in RELEASES {
-        let mut text = String::new();
-        for mut message in messages(release) {
-            if message.means.is_empty() {
-                message.means = read(&message).0;
-            }
-            let line = serde_json::to_string(&message).expect("plain data");
-            writeln!(text, "{line}").expect("writing to a String cannot fail");
+    let mut text = String::new();
+    for mut message in messages() {
+        if message.means.is_empty() {
+            message.means = read(&message).0;
         }
-        fs::write(released(release, "peers.jsonl"), text).expect("written");
+        let line = serde_json::to_string(&message).expect("plain data");
+        writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
+    fs::write(released(LAST, "peers.jsonl"), text).expect("written");
 }

@@ -31,6 +31,7 @@ registrations: dict[str, quorate.Registration] = {}
 shard_sets: dict[str, quorate.Shards] = {}
 caches: dict[str, quorate.TreeCache] = {}
 holders: dict[str, tuple[threading.Thread, threading.Event]] = {}
+tokens: dict[str, int] = {}
 # The argument of the latest command `callbacks`.
 mode = "return"
 
@@ -116,6 +117,7 @@ def show(values: Iterable[bytes]) -> None:
 def track(name: str, holding: quorate.Lock | quorate.Membership | quorate.Lease, stop: threading.Event) -> None:
     """Prints when a holding begins, and the last time at which it was valid."""
     valid_at = now()
+    tokens[name] = holding.token
     say("began", name, holding.token, valid_at)
     is_stopped = False
     while not is_stopped:
@@ -191,6 +193,10 @@ def write(path: str) -> None:
 def run(words: list[str]) -> str:
     global mode
     match words:
+        case ["set", path, data]:
+            return str(client.set(path, data.encode()).version)
+        case ["fenced", name, path, data]:
+            client.transaction().guard_lock(name, tokens[name]).set(path, data.encode()).commit()
         case ["watch", path]:
             client.ensure_session()
             spawn(watch_node, path, client.get(path).zxid)
