@@ -6,7 +6,7 @@ trap 'rm -rf "$work"' EXIT
 mkdir "$work/.ci"
 cp "$(dirname "$0")"/{runner.sh,results.sh,status} "$work/.ci"
 cd "$work"
-unset CARGO_TARGET_DIR BROKEN ABSENT EDIT PARTIAL KNOWN
+unset CARGO_TARGET_DIR BROKEN BROKEN_PART ABSENT EDIT PARTIAL KNOWN
 
 cat >.ci/run <<'END'
 #!/usr/bin/env bash
@@ -17,7 +17,7 @@ schedule() { in_background early; in_order serial; side_by_side 2 one two three;
 act() { [[ $1 != "${BROKEN:-}" ]]; echo "$1" >>target/done; }
 check_early() { act early; if [[ -v PARTIAL ]]; then skip a part; fi; }
 check_serial() { act serial; if [[ -v KNOWN ]]; then expect_failure "old fault" sh -c "$KNOWN"; fi; }
-check_one() { once act shared; act one; }
+check_one() { once act shared; part test ! -v BROKEN_PART; act one; }
 check_two() { once act shared; act two; }
 check_three() { if [[ -v ABSENT ]]; then skip_check absent; elif [[ -v EDIT ]]; then touch edited; fi; }
 main "$@"
@@ -63,6 +63,7 @@ expect_status "all checks have passed"
 BROKEN=early expect 1 "one serial shared two" early
 BROKEN=serial expect 1 "early one shared two" serial
 BROKEN=one expect 1 "early serial shared two" one
+BROKEN_PART=1 expect 1 "early one serial shared two" one
 BROKEN=shared expect 1 "early serial" "one two"
 ABSENT=1 expect 0 "early one serial shared two" three
 EDIT=1 expect 0 "" "early serial one two three" three

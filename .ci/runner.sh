@@ -117,6 +117,8 @@ run_check() {
   # a pipe, which a process that outlives its test would hold open.
   if ! env --default-signal=INT,QUIT bash "$script" --child "$1" </dev/null >"$logs/$1.log" 2>&1; then
     result=failed
+  elif [[ -e $CHECKS_STATE/$1.failed ]]; then
+    result=failed
   elif [[ -e $CHECKS_STATE/$1.skipped ]]; then
     result=skipped
   fi
@@ -180,6 +182,9 @@ first_errors() {
 }
 
 # The functions below are for the checks themselves.
+
+# Runs a program whose failure fails the check, but does not keep the check's other parts from running.
+part() { "$@" || touch "$CHECKS_STATE/$check.failed"; }
 
 # Reports a part of the check that cannot run.
 skip() { echo "skipped: $*" | tee --append "$CHECK_OMISSIONS"; }

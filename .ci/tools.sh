@@ -48,17 +48,17 @@ cargo_tool() {
   fi
 }
 
-# use_releases VERSION...: gives the tests the binaries of these releases, and builds those that are missing.
-use_releases() {
+# Gives the tests the binaries of the last release, and builds them if they are missing.
+use_release() {
   export QUORATE_RELEASED=$released
-  flock "$target/checks/released.lock" jepsen-tests/released/build.sh "$@"
+  flock "$target/checks/released.lock" jepsen-tests/released/build.sh
 }
 
-# pytest_within MINUTES ARGUMENT...: runs a selection of tests/ with the pinned pytest.
+# pytest_within MINUTES ARGUMENT...: runs a selection of tests/ with the pinned pytest, as a part of the check.
 pytest_within() {
   local python
   python=$(python3 tests/support/tools.py)
-  within "$1" "$python" -m pytest --quiet "${@:2}"
+  part within "$1" "$python" -m pytest --quiet "${@:2}"
 }
 
 # ignored_tests REASON: prints the fault harness's tests whose #[ignore] gives a reason that starts like this.

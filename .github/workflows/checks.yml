@@ -29,7 +29,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # Past releases are built from their commits.
+          # The last release is built from its commit.
           fetch-depth: 0
           persist-credentials: false
       # A job finds a cache only if it has the same compression program as the job that saved it.
@@ -47,8 +47,7 @@ jobs:
         with:
           path: target/released
           key: released-${{ hashFiles('jepsen-tests/released/releases.sh') }}
-          restore-keys: released-
-      - name: Build the releases that the cache lacks
+      - name: Build the last release, unless the cache has it
         run: jepsen-tests/released/build.sh
 
   check:
@@ -67,7 +66,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The checks compare the APIs with the commits of past releases.
+          # The checks compare the APIs with the commit of the last release.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup

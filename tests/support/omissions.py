@@ -4,6 +4,7 @@ Suites that run another project's pytest load this plugin there too.
 """
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -25,3 +26,11 @@ def pytest_runtest_logreport(report: pytest.TestReport | pytest.CollectReport) -
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:
     pytest_runtest_logreport(report)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Marks the check as skipped if all selected tests were, because it has then shown nothing about them."""
+    outcomes = terminalreporter.stats.keys() & {"passed", "failed", "xfailed", "error", "skipped"}
+    omissions = os.environ.get("CHECK_OMISSIONS")
+    if omissions and outcomes == {"skipped"} and not terminalreporter.config.getoption("setuponly"):
+        Path(omissions).with_suffix(".skipped").touch()
