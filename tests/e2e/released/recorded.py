@@ -3,7 +3,7 @@
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -45,9 +45,12 @@ class RecordedCluster(Servers):
         return self.superuser("cluster", "status")
 
 
+def reserved_ports() -> AbstractContextManager[object]:
+    """The data contains the members' ports, so only one run at a time can use it."""
+    return locked(Path(tempfile.gettempdir(), "quorate-released-ports.lock"))
+
+
 @contextmanager
 def recorded_cluster(release: str, count: int = 3, program: Path | None = None) -> Iterator[RecordedCluster]:
-    # The data contains the members' ports, so only one run at a time can use it.
-    lock = Path(tempfile.gettempdir(), "quorate-released-ports.lock")
-    with locked(lock), RecordedCluster(release, count, program) as cluster:
+    with reserved_ports(), RecordedCluster(release, count, program) as cluster:
         yield cluster
