@@ -362,12 +362,6 @@ impl Client {
         }
     }
 
-    /// The former name of [`Client::ensure_session`].
-    #[deprecated(since = "0.3.0", note = "renamed to `ensure_session`")]
-    pub async fn successor(&self) -> Result<Client> {
-        self.ensure_session().await
-    }
-
     /// Returns the session's id.
     pub fn session_id(&self) -> SessionId {
         self.handle.session_id()

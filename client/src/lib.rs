@@ -89,7 +89,3 @@ pub use quorate_proto::convert::error_from_status;
 /// Unlike the rest of this crate, messages can gain fields in any release. End their struct literals with
 /// `..Default::default()`.
 pub use quorate_proto::v1 as proto;
-
-/// The former name of [`Rejection`].
-#[deprecated(since = "0.3.0", note = "renamed to `Rejection`")]
-pub type Refusal = Rejection;

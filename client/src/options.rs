@@ -154,7 +154,7 @@ impl ClientBuilder {
 
     /// Compresses all session traffic with gzip. This helps on slow links, and costs CPU time on both sides.
     ///
-    /// Members that run release 0.1.0 reject compressed requests. For [`ClientBuilder::channel`], set
+    /// For [`ClientBuilder::channel`], set
     /// compression on the generated gRPC client instead.
     pub fn gzip(mut self) -> ClientBuilder {
         self.compression = Some(CompressionEncoding::Gzip);

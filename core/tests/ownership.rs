@@ -54,7 +54,7 @@ fn with_fixed_points_a_light_instance_moves_only_its_own_keys() {
         movement::movement(&*before.ring().ring, &*after.ring().ring, &hashes).moved_between_stayers,
         0
     );
-    assert_eq!((causes(&before), causes(&after)), (vec![], vec![Cause::OlderReleases]));
+    assert_eq!((causes(&before), causes(&after)), (vec![], vec![]));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_remedy_for_grpcs_cap_ends_its_warning() {
     assert_eq!(with(16, RING_POINTS_MAX, PointsPerWeight::Automatic), []);
     assert_eq!(with(17, RING_POINTS_MAX, PointsPerWeight::Automatic), [Cause::GrpcRingCap]);
     assert_eq!(with(17, 4095, PointsPerWeight::Fixed(256)), [Cause::FullRing]);
-    assert_eq!(with(127, 4095, PointsPerWeight::Fixed(32)), [Cause::OlderReleases]);
+    assert_eq!(with(127, 4095, PointsPerWeight::Fixed(32)), []);
 }
 
 #[test]

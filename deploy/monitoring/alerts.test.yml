@@ -28,17 +28,6 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "3", severity: warning}, exp_annotations: {summary: 'quorate: the other members cannot reach member 3'}}]}
       - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: []}
-  - name: QuorateQuorumAtRisk
-    interval: 1m
-    input_series:
-      - {series: 'quorate_peer_up{job="quorate",instance="m1",peer="2"}', values: '1x30'}
-      - {series: 'quorate_peer_up{job="quorate",instance="m1",peer="3"}', values: '0x9 1x20'}
-      - {series: 'quorate_peer_up{job="quorate",instance="m2",peer="1"}', values: '1x30'}
-      - {series: 'quorate_peer_up{job="quorate",instance="m2",peer="3"}', values: '0x9 1x20'}
-      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
-    alert_rule_test:
-      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: one more voter failure will lose the quorum'}}]}
-      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
   - name: QuorateClusterDown
     interval: 1m
     input_series:
@@ -55,7 +44,7 @@ tests:
       - {series: 'up{job="quorate",instance="m1"}', values: '0x30'}
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateClusterDown, exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "Quorate: no member can be scraped: all are down, or Prometheus cannot reach them"}}]}
-  - name: QuorateQuorumAtRisk from quorate_cluster_spare_voters
+  - name: QuorateQuorumAtRisk
     interval: 1m
     input_series:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
@@ -85,15 +74,6 @@ tests:
     alert_rule_test:
       - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
       - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "4", severity: warning}, exp_annotations: {summary: "quorate: the other members cannot reach member 4"}}]}
-  - name: A dead observer is not critical before release 0.3.0 either
-    interval: 1m
-    input_series:
-      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
-      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
-      - {series: 'quorate_members{job="quorate",instance="m1",role="learner"}', values: '1x30'}
-      - {series: 'quorate_peer_up{job="quorate",instance="m1",peer="4"}', values: '0x30'}
-    alert_rule_test:
-      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
   - name: QuorateCommitsStalled
     interval: 1m
     input_series:

@@ -36,19 +36,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the other members cannot reach member {{ $labels.peer }}"
       - alert: QuorateQuorumAtRisk
-        # Only reports from members with a quorum are used. The second clause covers clusters in which all members run a
-        # release before 0.3.0. There, any member that is down might be an observer.
+        # Only reports from members with a quorum are used.
         # A voter with stalled writes counts as failed, but has already paged if that is the only critical finding.
         expr: >-
-          (max by (job) (quorate_cluster_spare_voters and on (job, instance) quorate_has_leader == 1) <= 0
+          max by (job) (quorate_cluster_spare_voters and on (job, instance) quorate_has_leader == 1) <= 0
           and max by (job) (quorate_members{role="voter"}) > 2
           unless on (job) (ALERTS{alertname=~"QuorateCommitsStalled|QuorateWritesStalled", alertstate="firing"}
-          unless on (job) quorate_cluster_findings{severity="critical", cause!~"commit_stalled|writes_stalled"}))
-          or
-          (count by (job) (avg by (job, peer) (quorate_peer_up) < 0.5)
-          - (max by (job) (quorate_members{role="learner"}) or 0 * max by (job) (quorate_members))
-          >= floor((max by (job) (quorate_members{role="voter"}) - 1) / 2) > 0
-          unless max by (job) (quorate_cluster_spare_voters))
+          unless on (job) quorate_cluster_findings{severity="critical", cause!~"commit_stalled|writes_stalled"})
         for: 5m
         labels: {severity: critical}
         annotations:

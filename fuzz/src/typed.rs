@@ -2,7 +2,7 @@
 
 use quorate_cli::parsers;
 use quorate_coordination::check_targets::CheckTargets;
-use quorate_server::zoo_cfg;
+use quorate_in_place::zoo_cfg;
 use quorate_transport::security::member_names::MemberNames;
 
 const TRANSACTIONS: [&str; 2] = [

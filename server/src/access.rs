@@ -5,12 +5,10 @@ use std::sync::Arc;
 use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
 use quorate_admin::initial_access::InitialAccess;
+use quorate_config::Config;
 use quorate_consensus::bootstrap::Bootstrapped;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::policy::Policy;
-use quorate_core::error::Error;
-use quorate_core::operations::request::Consistency;
-use quorate_core::state::State;
 use quorate_frontends::Backend;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::environment::Environment;
@@ -18,13 +16,8 @@ use quorate_runtime::log_throttle::LogThrottle;
 use quorate_runtime::threads::Executor;
 use quorate_storage::files::{DiskFiles, replace_whole};
 
-use crate::config::Config;
 use crate::error::ServerError;
 use crate::member::Member;
-
-/// An empty file in the data directory of an initial member. While it exists, the cluster may lack its
-/// [`InitialAccess`], so that a crash during the bootstrap cannot leave the cluster open.
-const PENDING: &str = "initial-access-pending";
 
 /// Records that [`start`] must apply the initial access, if this member is bootstrapping a cluster. Call this
 /// before Raft starts.
@@ -38,15 +31,10 @@ pub fn record_bootstrap(config: &Config, bootstrapped: &Bootstrapped) -> Result<
     }
     config.require_admin_password()?;
     if config.initial_access != InitialAccess::default() {
-        replace_whole(&DiskFiles, &config.replica.data_dir.join(PENDING), &[])
+        replace_whole(&DiskFiles, &config.initial_access_marker(), &[])
             .map_err(ServerError::InitialAccess)?;
     }
     Ok(())
-}
-
-/// Returns whether this member has bootstrapped a cluster that may still lack its initial access.
-pub fn is_pending(config: &Config) -> bool {
-    config.replica.data_dir.join(PENDING).exists()
 }
 
 /// Starts access control: enables audit logging if `audit` is set, and spawns the task that closes a client's
@@ -54,8 +42,7 @@ pub fn is_pending(config: &Config) -> bool {
 /// stored in the cluster's replicated access policy.
 ///
 /// # Errors
-/// Fails if the cluster version is too old to enforce `default_access = "deny"`, or if Raft stops during the
-/// wait.
+/// Fails if Raft stops during the wait.
 pub async fn start(
     config: &Config,
     member: &mut Member,
@@ -86,14 +73,14 @@ pub async fn start(
     member.backend.monitor.report_security_settings(config.shared_security_settings());
     let settings = config.security_settings.as_slice().into();
     let access = AccessAdmin::new(coordinator, environment.clone(), settings, config.denies_by_default);
-    if is_pending(config) {
+    if config.initial_access_marker().exists() {
         workers.run(initialize(config.initial_access.clone(), member.backend.clone(), access.clone())).await;
-        std::fs::remove_file(config.replica.data_dir.join(PENDING)).map_err(ServerError::InitialAccess)?;
+        std::fs::remove_file(config.initial_access_marker()).map_err(ServerError::InitialAccess)?;
     }
     if config.denies_by_default {
         let (backend, admin) = (member.backend.clone(), access.clone());
         tokio::select! {
-            denied = workers.run(async move { deny_by_default(&backend, &admin).await }) => denied?,
+            () = workers.run(async move { deny_by_default(&backend, &admin).await }) => {}
             reason = member.replica.failed() => return Err(ServerError::Stopped(reason)),
         }
     }
@@ -115,45 +102,18 @@ async fn initialize(initial: InitialAccess, backend: Backend, access: AccessAdmi
 /// Makes the replicated access policy deny access by default, and retries until that succeeds. The setting
 /// must be replicated because every member checks a write's permissions when it applies the write, and all
 /// must agree.
-async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), ServerError> {
-    let (coordinator, mut logged) = (&backend.coordinator, String::new());
+async fn deny_by_default(backend: &Backend, access: &AccessAdmin) {
     let mut backoff = Backoff::BACKGROUND;
-    while !coordinator.authorizer().access().policy().denies_by_default {
-        let attempt = async {
-            coordinator.availability().wait_first_upgrade().await?;
-            coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
-            let (version, nodes) =
-                coordinator.view().with_state(|state| (state.cluster_version(), state.counts().znodes));
-            if !version.supports_access_policy() {
-                if nodes > State::new().counts().znodes {
-                    return Ok(false);
-                }
-                // A new cluster settles for an older version if a member starts late. It has no data that
-                // a rollback would need.
-                backend.admin.upgrades.upgrade(false).await?;
-            }
-            let deny = |policy: &mut Policy| {
-                policy.denies_by_default = true;
-                Ok(())
-            };
-            access.set_policy(&[Identity::superuser()], deny).await?;
-            Ok::<bool, Error>(true)
-        };
-        match attempt.await {
-            Ok(true) => {}
-            Ok(false) => return Err(ServerError::DenyUnsupported),
-            Err(error) => {
-                if logged != error.detail {
-                    tracing::warn!(
-                        %error,
-                        "cannot apply default_access = \"deny\" yet; retrying, and serving no clients until \
-                         it is applied"
-                    );
-                    logged = error.detail;
-                }
-                backoff.wait().await;
-            }
+    let log = LogThrottle::default();
+    let deny = |policy: &mut Policy| {
+        policy.denies_by_default = true;
+        Ok(())
+    };
+    while !backend.coordinator.authorizer().access().policy().denies_by_default {
+        let Err(error) = access.set_policy(&[Identity::superuser()], deny).await else { continue };
+        if log.admit() {
+            tracing::warn!(%error, "cannot apply default_access = \"deny\" yet; retrying, and serving no clients");
         }
+        backoff.wait().await;
     }
-    Ok(())
 }

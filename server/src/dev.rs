@@ -8,14 +8,13 @@ use std::path::PathBuf;
 use std::thread;
 
 use futures_util::future::try_join_all;
+use quorate_config::Settings;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 use quorate_transport::security::development::Development;
 use quorate_transport::security::{AdminAccess, TlsMode};
 use rustix::process::{Pid, getppid, test_kill_process};
 use tokio::sync::{oneshot, watch};
-
-use crate::config::Settings;
 
 use crate::error::ServerError;
 use crate::stdout::print_output;
@@ -143,7 +142,7 @@ pub fn run(options: Options) -> Result<(), ServerError> {
     }
     let at = |port| SocketAddr::new(listen, port).to_string();
     if let Some(directory) = &data_dir {
-        crate::config::check_literal("--data-dir", directory)?;
+        quorate_config::check_literal("--data-dir", directory)?;
     }
     let temp_directory;
     let directory = match &data_dir {

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use quorate_config::ConfigError;
 use quorate_consensus::bootstrap;
 use quorate_consensus::startup::StorageError;
+use quorate_in_place::SetupError;
 use quorate_transport::security::development::DevelopmentError;
 use quorate_transport::security::files::TlsError;
-
-use crate::config::ConfigError;
 
 /// The reason that a member failed to start, or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -60,12 +60,6 @@ pub enum ServerError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// `default_access = "deny"` is configured, but the cluster version is too old to enforce it.
-    #[error(
-        "default_access = \"deny\" requires cluster version 3: remove default_access from the \
-         configuration, run `quorate cluster upgrade`, and then add it back"
-    )]
-    DenyUnsupported,
     /// ZooKeeper's files cannot be imported, or contradict this member's.
     #[error("{}{}", .0, .0.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default())]
     Migration(#[from] quorate_migrate::Error),
@@ -81,4 +75,14 @@ pub enum ServerError {
         /// The base port.
         base: u16,
     },
+}
+
+impl From<SetupError> for ServerError {
+    fn from(error: SetupError) -> ServerError {
+        match error {
+            SetupError::Config(error) => error.into(),
+            SetupError::Tls(error) => error.into(),
+            SetupError::Migration(error) => error.into(),
+        }
+    }
 }

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt;
 use futures_util::stream::select;
+use quorate_config::Config;
 use quorate_console as console;
 use quorate_console::logins::Logins;
 use quorate_console::samples::Samples;
@@ -31,7 +32,6 @@ use quorate_zookeeper as zookeeper;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use crate::config::Config;
 use crate::error::ServerError;
 use crate::http;
 use crate::listeners::Listeners;

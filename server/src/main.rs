@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorate_server::config::{DEFAULT_FILE, Settings, check};
+use quorate_config::{DEFAULT_FILE, Settings};
+use quorate_in_place as in_place;
 use quorate_server::stdout::print_output;
-use quorate_server::{dev, in_place, process, recovery, restore, verify};
+use quorate_server::{check, dev, process, recovery, restore, verify};
 use quorate_storage::checkpoint;
 
 #[global_allocator]
@@ -122,9 +123,13 @@ fn main() -> ExitCode {
         Command::Check { config, zoo_cfg, settings } => {
             check::run(config.as_deref(), zoo_cfg.as_deref(), &settings)
         }
-        Command::CheckMigration { zoo_cfg, settings } => in_place::check::run(&zoo_cfg, *settings),
+        Command::CheckMigration { zoo_cfg, settings } => {
+            in_place::check::run(&zoo_cfg, *settings).map(|json| print_output(&json)).map_err(Into::into)
+        }
         Command::FinishMigration { zoo_cfg, options, settings } => {
             in_place::finish::run(&zoo_cfg, &options, *settings)
+                .map(|json| print_output(&json))
+                .map_err(Into::into)
         }
         Command::Restore { snapshot, options } => restore::run(&snapshot, options),
         Command::Recover { from, dry_run, options } => recovery::run(&from, dry_run, options),

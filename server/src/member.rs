@@ -5,44 +5,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::Config;
+pub use quorate_consensus::Platform;
 use quorate_consensus::bootstrap::{self, Bootstrapped, cluster_id};
 use quorate_consensus::peers::table::{LocalMember, PeerTable};
 use quorate_consensus::repair::{self, DataDirectory, RepairHistory};
-use quorate_consensus::startup::{self, Disk, Opened};
+use quorate_consensus::startup::{self, Opened};
 use quorate_consensus::{MemberVersion, Replica, Wiring};
 use quorate_coordination::Coordinator;
 use quorate_coordination::deadlines::Deadlines;
+use quorate_core::cluster::version::MINIMUM_VERSION;
 use quorate_frontends::Backend;
-use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::{Threads, blocking_io};
-use quorate_state::local_state::{ApplyObserver, LocalState};
+use quorate_state::local_state::LocalState;
 use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile};
-use quorate_transport::peer::{PeerSwitch, PeerTransport};
+use quorate_transport::peer::PeerSwitch;
 use tokio::time::timeout;
 
-use crate::config::Config;
 use crate::error::ServerError;
 
 /// How often a member under repair repeats what it waits for.
 const REPAIR_LOG_INTERVAL: Duration = Duration::from_secs(30);
-
-/// A member's clock, threads, network and disk, either real or simulated.
-pub struct Platform {
-    /// The wall clock and randomness.
-    pub environment: Environment,
-    /// The threads. The member must be started on the consensus thread.
-    pub threads: Threads,
-    /// Sends messages to peers.
-    pub transport: Arc<dyn PeerTransport>,
-    /// Dispatches messages from peers.
-    pub switch: PeerSwitch,
-    /// Durable storage.
-    pub disk: Disk,
-    /// An optional observer that is notified of every applied log entry.
-    pub observer: Option<Arc<dyn ApplyObserver>>,
-}
 
 /// A running member, without its frontends.
 pub struct Member {
@@ -106,9 +91,23 @@ pub async fn open(
     Ok(Storage { opened, repairs, boot_counter_file, boot_counter })
 }
 
-/// Waits for the end of a repair, and reports what it waits for. The member must serve no client until then, not
-/// even stale data, because its tree and its access policy may be empty.
-pub async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
+/// Waits until the member may serve clients, and reports what it waits for.
+pub async fn until_servable(replica: &Replica, switch: &PeerSwitch) {
+    until_repaired(replica, switch).await;
+    if !replica.has_minimum_version() {
+        let status = format!(
+            "waiting for a leader and a majority of the voters, to get cluster version {MINIMUM_VERSION}"
+        );
+        tracing::info!("{status}");
+        switch.set_waits_for(&status);
+        replica.until_minimum_version().await;
+        switch.set_waits_for("");
+    }
+}
+
+/// Waits for the end of a repair. The member must serve no client until then, not even stale data, because its tree
+/// and its access policy may be empty.
+async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
     let mut waits = replica.repair_wait();
     while let Some(wait) = { *waits.borrow_and_update() } {
         let status = format!("this member is repairing damaged files, and waits for {wait}");
@@ -130,7 +129,7 @@ impl Member {
         storage: Storage,
         metrics: Metrics,
     ) -> Result<Member, ServerError> {
-        let has_unfinished_move = crate::in_place::is_unfinished(config);
+        let has_unfinished_move = quorate_in_place::is_unfinished(config);
         let Config { replica: config, limits, resources, .. } = config;
         let Platform { environment, threads, transport, switch, observer, .. } = platform;
         let Storage { opened, repairs, boot_counter_file, boot_counter } = storage;
@@ -223,7 +222,7 @@ fn spawn_tasks(
         workers.spawn("admin requests", admin.clone().serve_peers()),
         workers.spawn("digests", admin.digests.clone().run()),
         workers.spawn("directory", discovery.clone().run_directory()),
-        workers.spawn("first upgrade", admin.upgrades.clone().run_first_upgrade(peer_versions)),
+        workers.spawn("automatic upgrade", admin.upgrades.clone().run_automatic_upgrade(peer_versions)),
         workers.spawn("reports", discovery.clone().run_reports()),
         workers.spawn("published membership", admin.membership.clone().run_publication()),
         workers.spawn("reply wakes", local.clone().run_reply_wakes()),

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quorate_config::Settings;
+use quorate_in_place as in_place;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::log_queue::LogQueue;
 use quorate_runtime::logging;
@@ -13,9 +15,7 @@ use quorate_transport::security::AdminAccess;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::config::Settings;
 use crate::error::ServerError;
-use crate::in_place;
 use crate::server::serve;
 
 /// How long the process waits for blocking threads at exit. The wait is bounded because a thread stuck in a
@@ -34,8 +34,12 @@ pub fn run(
     zoo_cfg_path: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let (settings, ignored) = settings.with_file(config_path.as_deref(), zoo_cfg_path.as_deref())?;
-    crate::keytab::select(&settings)?;
+    let (settings, ignored) = in_place::complete_settings(
+        settings,
+        Settings::from_file(config_path.as_deref())?,
+        zoo_cfg_path.as_deref(),
+    )?;
+    quorate_config::keytab::select(&settings)?;
     let runtime = new_runtime()?;
     // Enter the runtime first, because the trace exporter spawns a task on it.
     let entered = runtime.enter();
@@ -51,11 +55,10 @@ pub fn run(
         tracing::warn!("{warning}");
     }
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for warning in crate::config::unknown_variables(variables) {
+    for warning in quorate_config::unknown_variables(variables) {
         tracing::warn!("{warning}");
     }
-    let mut config = in_place::recorded::into_config(settings).inspect_err(|_| log.drain())?;
-    in_place::check_before_start(&config).inspect_err(|_| log.drain())?;
+    let mut config = in_place::configure(settings).inspect_err(|_| log.drain())?;
     config.tls.reloads_on_hangup = true;
     let denies = config.denies_by_default || config.initial_access.denies_by_default == Some(true);
     if config.admin_access == AdminAccess::Anyone && !denies {

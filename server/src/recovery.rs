@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_config::{Config, check_literal};
 use quorate_consensus::snapshots::recover::{LogEnd, survivor};
 use quorate_consensus::snapshots::restore::{self, Target};
 use quorate_core::id::MemberId;
+use quorate_in_place::recorded;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-use crate::config::{Config, check_literal};
 use crate::error::ServerError;
-use crate::in_place::recorded;
 use crate::restore::Options;
 use crate::stdout::print_output;
 

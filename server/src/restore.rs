@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_config::{Config, Settings};
 use quorate_core::text::human::duration;
+use quorate_in_place::recorded;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-use crate::config::{Config, Settings};
 use crate::error::ServerError;
-use crate::in_place::recorded;
 use crate::stdout::print_output;
 
 /// The options that `restore` and `recover` share.

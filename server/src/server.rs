@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_admin::audit::Audit;
 use quorate_admin::resource_guard;
+use quorate_config::Acceptors;
+use quorate_config::Config;
 use quorate_consensus::bootstrap::{Bootstrapped, assignment, check_directory, predecessor};
 use quorate_consensus::snapshots::restore;
 use quorate_consensus::startup::{CHECKPOINT, Disk, LOG, StorageError};
@@ -15,6 +17,7 @@ use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::xds_clients::Clients;
 use quorate_grpc::prober::NetworkProber;
+use quorate_in_place::Move;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
@@ -27,11 +30,9 @@ use quorate_transport::pinned::PinnedTransport;
 use quorate_transport::security::link_dialer::LinkDialer;
 use tokio::sync::{oneshot, watch};
 
-use crate::config::Config;
 use crate::error::ServerError;
 use crate::frontends::Frontends;
-use crate::in_place::Move;
-use crate::listeners::{Acceptors, Listeners};
+use crate::listeners::Listeners;
 use crate::member::{self, Member, Platform};
 use crate::systemd;
 
@@ -122,13 +123,13 @@ async fn run(
     restore::remove_marker(data_dir)?;
     let mut member = Member::start(&config, &platform, bootstrapped, storage, metrics).await?;
     let replica = member.replica.clone();
-    // The other members learn of a repair from this member's monitor.
-    let is_repairing = replica.repair_wait().borrow().is_some();
-    if is_repairing {
+    // The other members learn of a repair, or of a new member's progress, from this member's monitor.
+    let must_wait = replica.repair_wait().borrow().is_some() || !replica.has_minimum_version();
+    if must_wait {
         member.tasks.extend(workers.enter(|| spawn_monitoring(&config, &member.backend, &acceptors)));
     }
     let preparing = async {
-        member::until_repaired(&replica, &platform.switch).await;
+        member::until_servable(&replica, &platform.switch).await;
         let access =
             crate::access::start(&config, &mut member, audit.as_ref(), &environment, workers).await?;
         if let Some(in_place) = in_place {
@@ -149,7 +150,7 @@ async fn run(
         Administration { coordinator: member.backend.coordinator.clone(), access, audit, xds };
     workers.enter(|| {
         member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
-        if !is_repairing {
+        if !must_wait {
             member.tasks.extend(spawn_monitoring(&config, &member.backend, &acceptors));
         }
         member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, probes_max, ready));

@@ -4,12 +4,12 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_config::Settings;
 use quorate_consensus::repair::report::{self, Finding, Impact, Outlook, Report};
 use quorate_core::text::{escape, escape_bytes};
 use quorate_migrate::in_place::Host;
 use serde_json::json;
 
-use crate::config::Settings;
 use crate::error::ServerError;
 use crate::stdout::print_output;
 
@@ -26,9 +26,9 @@ pub fn run(
     settings: Settings,
     json: bool,
 ) -> Result<ExitCode, ServerError> {
-    let (mut settings, _) = settings.with_file(config_path, None)?;
+    let mut settings = settings.with_file(config_path)?;
     if let Some(path) = zoo_cfg.filter(|_| settings.data_dir.is_none()) {
-        settings.data_dir = Some(Host::read(&crate::zoo_cfg::directory(path)?)?.member_dir);
+        settings.data_dir = Some(Host::read(&quorate_in_place::zoo_cfg::directory(path)?)?.member_dir);
     }
     // No other setting matters, so a disk can be verified on any host.
     let settings = Settings { member_id: Some(1), data_dir: settings.data_dir, ..Settings::default() };

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 19] = [
     "runtime",
     "state",
     "storage",
@@ -14,6 +14,7 @@ const LAYERS: [&str; 16] = [
     "jwt",
     "consensus",
     "coordination",
+    "locks",
     "discovery",
     "admin",
     "frontends",
@@ -23,6 +24,8 @@ const LAYERS: [&str; 16] = [
     "dns",
     "console",
     "consul",
+    "config",
+    "in-place",
 ];
 /// The layers that serve clients.
 const FRONTENDS: [&str; 7] = ["frontends", "grpc", "xds", "zookeeper", "dns", "console", "consul"];
@@ -77,6 +80,12 @@ fn sources(layer: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Returns the name that the layer's manifest gives its package.
+fn package(layer: &str) -> String {
+    let manifest: toml::Table = read(&directory(layer).join("Cargo.toml")).parse().expect("a valid manifest");
+    manifest["package"]["name"].as_str().expect("a package has a name").into()
+}
+
 fn depends_on(layer: &str, package: &str) -> bool {
     let manifest = read(&directory(layer).join("Cargo.toml"));
     manifest.lines().any(|line| line.split(['.', ' ']).next() == Some(package))
@@ -86,7 +95,7 @@ fn depends_on(layer: &str, package: &str) -> bool {
 fn crates_depend_only_on_lower_layers() {
     for (position, layer) in LAYERS.iter().enumerate() {
         for higher in LAYERS[position + 1..].iter().chain(&["server"]) {
-            assert!(!depends_on(layer, &format!("quorate-{higher}")), "{layer} depends on {higher}");
+            assert!(!depends_on(layer, &package(higher)), "{layer} depends on {higher}");
         }
     }
 }
@@ -95,8 +104,7 @@ fn crates_depend_only_on_lower_layers() {
 fn the_tools_depend_only_on_lower_layers_and_not_on_the_server() {
     for (position, layer) in CLIENT_LAYERS.iter().enumerate() {
         for other in CLIENT_LAYERS[position + 1..].iter().chain(&LAYERS).chain(&["server"]) {
-            let name = other.rsplit('/').next().unwrap_or(other);
-            assert!(!depends_on(layer, &format!("quorate-{name}")), "{layer} depends on {other}");
+            assert!(!depends_on(layer, &package(other)), "{layer} depends on {other}");
         }
     }
 }
@@ -124,7 +132,7 @@ fn the_modules_that_commands_share_import_no_command() {
 fn frontends_do_not_bypass_the_coordinator() {
     for layer in FRONTENDS {
         for lower in ["consensus", "storage", "state"] {
-            assert!(!depends_on(layer, &format!("quorate-{lower}")), "{layer} depends on {lower}");
+            assert!(!depends_on(layer, &package(lower)), "{layer} depends on {lower}");
         }
     }
 }

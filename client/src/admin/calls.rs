@@ -1,7 +1,5 @@
 //! The calls of the `Cluster` and `Bulk` services, each with its retry policy.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use quorate_proto::v1;
 use tokio::time::Instant;
@@ -203,17 +201,10 @@ impl Admin {
         Ok(v1::RequestId { issued_at_ms, nonce: Bytes::copy_from_slice(&nonce) })
     }
 
-    /// Returns the cluster time. Members of release 0.1.0 do not report it, so the local clock is used with them.
+    /// Returns the cluster time.
     async fn time_ms(&mut self) -> Result<i64> {
         let send = |_, mut client: MemberClient| async move {
-            match client.time(v1::TimeRequest {}).await {
-                Ok(response) => Ok(response.into_inner().time_ms),
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    Ok(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
-                }
-                Err(status) => Err(status),
-            }
+            Ok(client.time(v1::TimeRequest {}).await?.into_inner().time_ms)
         };
         self.call_owned(Retry::Read, Headers::All, send).await
     }

@@ -123,12 +123,6 @@ impl Admin {
         matches!(cause, CredentialExpired | CredentialInvalid) && !self.can_renew_credentials()
     }
 
-    /// Returns whether the `AuthFailed` error with this message can pass. Prefer [`Admin::is_locked_out_by`], which does
-    /// not depend on the wording.
-    pub fn may_recover_from(&self, message: &str) -> bool {
-        !self.is_locked_out_by(crate::ErrorCause::from_released_text(ErrorKind::AuthFailed, message))
-    }
-
     /// Returns whether a credential comes from a file, so that a later call may succeed after `AuthFailed`.
     pub fn can_renew_credentials(&self) -> bool {
         self.credentials.iter().any(Credential::is_renewable)

@@ -151,12 +151,6 @@ impl Builder {
         self
     }
 
-    /// The former name of [`Builder::assume_idempotent`].
-    #[deprecated(since = "0.3.0", note = "renamed to `assume_idempotent`")]
-    pub fn retry_unanswered(self) -> Builder {
-        self.assume_idempotent()
-    }
-
     /// Sets how long a request waits for an available instance: 5 s by default.
     pub fn wait(mut self, wait: Duration) -> Builder {
         self.wait = wait;

@@ -51,12 +51,6 @@ impl Choice<'_> {
         is_usable && candidate.in_flight() < self.limit && !self.tried.contains(&candidate.entry.instance.id)
     }
 
-    /// The former name of [`Choice::is_eligible`].
-    #[deprecated(since = "0.3.0", note = "renamed to `is_eligible`")]
-    pub fn is_open(&self, index: usize) -> bool {
-        self.is_eligible(index)
-    }
-
     /// Returns the index of a random candidate, chosen with a probability proportional to its weight.
     pub fn weighted(&self) -> Option<usize> {
         let total = *self.pool.weights.last()?;

@@ -20,6 +20,7 @@ use futures_util::stream::FuturesUnordered;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, queue_number};
+use quorate_core::operations::contenders;
 use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
@@ -107,11 +108,8 @@ impl Contender {
         let queue = queue.await?;
         check_own_node.await?;
         let own = self.number()?;
-        let numbered =
-            queue.children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
-        let mut before: Vec<(u32, Child)> = numbered.filter(|(number, _)| *number < own).collect();
-        before.sort_unstable_by_key(|(number, _)| *number);
-        Ok(before.into_iter().map(|(_, child)| child.name).collect())
+        let queue = contenders::in_order(queue.children, |child: &Child| &child.name);
+        Ok(queue.into_iter().take_while(|(number, _)| *number < own).map(|(_, child)| child.name).collect())
     }
 
     /// Returns the names of the nodes directly ahead of this one in the wait queue, in queue order: at least

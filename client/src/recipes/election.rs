@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::queue_number;
+use quorate_core::operations::contenders;
 use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
@@ -142,8 +142,8 @@ impl Election {
     /// Returns the leader that this client's member knows.
     async fn known_leader(&self) -> Result<Option<Leader>> {
         let children = if_exists(self.front().await)?.unwrap_or_default();
-        let queued = children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
-        let first = queued.min_by_key(|(number, _)| *number).map(|(_, child)| child);
+        let first =
+            contenders::in_order(children, |child| &child.name).into_iter().next().map(|(_, child)| child);
         let leader = |first: Child| {
             let path = join(&self.path, &first.name);
             let token = require_stat(&path, first.stat)?.czxid;

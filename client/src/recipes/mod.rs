@@ -41,7 +41,3 @@ pub use queue::{Item, Queue};
 pub use read_write_lock::{ReadGuard, ReadWriteLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use tree_cache::{CacheChange, CacheUpdate, CachedNode, TreeCache};
-
-/// The former name of [`DoubleBarrierGuard`].
-#[deprecated(since = "0.3.0", note = "renamed to `DoubleBarrierGuard`")]
-pub type Inside = DoubleBarrierGuard;

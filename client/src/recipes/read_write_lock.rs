@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::{CONTENDER, queue_number};
-use quorate_core::operations::contenders::READER;
+use quorate_core::operations::command::CONTENDER;
+use quorate_core::operations::contenders::{READER, in_order, is_reader};
 use quorate_core::operations::reply::Child;
 
 use super::MonitoredGuard;
@@ -114,14 +114,14 @@ impl ReadWriteLock {
 }
 
 fn is_writer(child: &Child) -> bool {
-    child.data.as_deref() != Some(READER)
+    !is_reader(&child.name, child.data.as_deref().unwrap_or_default())
 }
 
 /// Returns the name of the last writer among `children` whose sequence number is below `own`.
 fn last_writer<'a>(children: impl Iterator<Item = &'a Child>, own: u32) -> Option<String> {
     let writers = children.filter(|child| is_writer(child));
-    let numbered = writers.filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
-    numbered.filter(|(number, _)| *number < own).max().map(|(_, name)| name.clone())
+    let queue = in_order(writers, |child| &child.name);
+    queue.into_iter().rfind(|(number, _)| *number < own).map(|(_, child)| child.name.clone())
 }
 
 macro_rules! guard {

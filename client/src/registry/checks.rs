@@ -32,12 +32,6 @@ impl Registry {
         Ok(TtlCheck { registry: self.clone(), failover, service, instance: id.into(), check: check.into() })
     }
 
-    /// Returns whether the cluster version supports an instance's tags and several checks. Such a cluster also withholds
-    /// starting instances.
-    pub(super) async fn supports_tags_and_checks(&self) -> Result<bool> {
-        Ok(self.features().await?.extended)
-    }
-
     /// Returns how much longer ephemeral instances may be missing because the cluster was restored from a backup.
     /// A client that knew a service before should wait this long before it replaces its copy.
     ///
@@ -47,17 +41,12 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn restore_grace(&self) -> Result<std::time::Duration> {
-        Ok(std::time::Duration::from_millis(self.features().await?.restore_grace_ms.into()))
-    }
-
-    async fn features(&self) -> Result<v1::GetFeaturesResponse> {
         let send = |member: Connection| async move {
             RegistryClient::new(member.channel()).get_features(v1::GetFeaturesRequest {}).await
         };
         match self.client.handle.failover().call(Retry::Read, self.timeouts(), send).await {
-            Ok(response) => Ok(response.into_inner()),
-            Err(CallError::Failed(error)) if error.kind == ErrorKind::Unimplemented => {
-                Ok(v1::GetFeaturesResponse::default())
+            Ok(response) => {
+                Ok(std::time::Duration::from_millis(response.into_inner().restore_grace_ms.into()))
             }
             Err(error) => Err(self.rejected(rejection(error))),
         }

@@ -28,7 +28,7 @@ impl Registry {
         if let Some(limitation) = instance.limitation("") {
             tracing::warn!(%service, "{limitation}");
         }
-        let request = self.admit(service, &instance, session).await?;
+        let request = self.admit(service, &instance, session)?;
         let plan = |conflict: Option<ErrorKind>| async move {
             // The id is usually free, so the first attempt saves the read.
             let existing = match conflict {
@@ -46,23 +46,19 @@ impl Registry {
         Ok(zxid)
     }
 
-    /// Validates `instance`, checks that the cluster version supports it, and returns the request that registers it.
-    pub(super) async fn admit<'a>(
+    /// Validates `instance`, and returns the request that registers it.
+    pub(super) fn admit<'a>(
         &self,
         service: &'a ServiceName,
         instance: &'a Instance,
         session: Option<SessionId>,
     ) -> Result<Register<'a>> {
         registration::validate(instance).map_err(|error| self.rejected(error))?;
-        let depends_on_version = instance.has_checks() || instance.has_extensions();
-        let is_supported = depends_on_version && self.supports_tags_and_checks().await?;
-        registration::check_supported(instance, is_supported).map_err(|error| self.rejected(error))?;
         Ok(Register {
             service,
             instance,
             session,
             inheritance: Inheritance::Maintenance,
-            may_withhold: is_supported,
             recreates_own: true,
         })
     }
@@ -111,10 +107,6 @@ impl Registry {
         let rejected = |error| self.rejected(error);
         if instance.address != entry.instance.address {
             instance.normalize_address().map_err(rejected)?;
-        }
-        if instance.has_extensions() && !entry.instance.has_extensions() {
-            registration::check_supported(&instance, self.supports_tags_and_checks().await?)
-                .map_err(rejected)?;
         }
         // A caller that assigns the field `mode` leaves the reason for maintenance behind.
         if instance.mode != Mode::Maintenance {

@@ -99,12 +99,6 @@ impl Registry {
         self.put(&self.name(service)?, &instance, None, None).await.map(drop)
     }
 
-    /// The former name of [`Registry::register_persistent`].
-    #[deprecated(since = "0.3.0", note = "renamed to `register_persistent`")]
-    pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
-        self.register_persistent(service, instance).await
-    }
-
     /// Deregisters an instance, even if another client registered it. Returns whether the instance existed.
     ///
     /// # Errors

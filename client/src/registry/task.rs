@@ -214,7 +214,7 @@ impl RegistrationTask {
             (None, Some(other)) => return self.wait_until_free(other).await,
             (None, None) => {
                 self.registry.create_parents(&plan::with_modes(&self.service.parents())).await?;
-                let request = self.registry.admit(&self.service, &self.instance, Some(session)).await?;
+                let request = self.registry.admit(&self.service, &self.instance, Some(session))?;
                 self.registry.plan_registration(request, None).await?
             }
         };

@@ -8,13 +8,11 @@
 use std::collections::BTreeSet;
 
 use super::accounts::{self, Token};
-use super::jwt;
 use super::policy::{self, Policy};
 use super::teams::{self, Budget};
 use super::tenants::QUOTA_ROOT;
 use crate::access::acl::{self, Identity};
 use crate::access::roles::{self, Line};
-use crate::cluster::version::ClusterVersion;
 use crate::error::Error;
 use crate::operations::command::Operation;
 use crate::operations::step::{Effect, Step};
@@ -28,8 +26,7 @@ use crate::tree::path::{self, excerpt, is_within};
 /// policy. Writes to other znodes always pass. `check_spelling` checks each identity that a role gains.
 ///
 /// # Errors
-/// Returns `BadArguments` if the data is invalid or needs a newer cluster version. The message
-/// describes the first problem found.
+/// Returns `BadArguments` if the data is invalid. The message describes the first problem found.
 pub fn check_write(
     state: &State,
     operation: &Operation,
@@ -116,20 +113,6 @@ pub fn check_quota_paths(state: &State, operation: &Operation) -> Result<(), Err
     Ok(())
 }
 
-/// Checks that the cluster version is at least 3. `feature` names the feature that needs this version, and is
-/// used only in the error message.
-///
-/// # Errors
-/// Returns `BadArguments` if the version is older. The message says how to upgrade the cluster.
-pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result<(), Error> {
-    match cluster_version.supports_access_policy() {
-        true => Ok(()),
-        false => Err(Error::bad_arguments(format!(
-            "cluster version 3 is required for {feature}: run `quorate cluster upgrade`"
-        ))),
-    }
-}
-
 /// Validates `holder`, an identity that is to be granted a role. A client must be able to authenticate as
 /// `holder`, and the identity must fit on one line of the role's definition.
 ///
@@ -192,9 +175,6 @@ fn check_node(
     data: &[u8],
     check_spelling: fn(&Identity) -> Result<(), String>,
 ) -> Result<(), Error> {
-    if is_within(path, super::ROOT) {
-        require_support(state.cluster_version(), "users, tokens and the access policy")?;
-    }
     match path.rsplit_once('/').unwrap_or_default() {
         _ if path == policy::PATH => check_policy(state.access().policy(), data),
         (accounts::USERS, _) if !data.starts_with(b"$argon2id$") => {
@@ -203,47 +183,20 @@ fn check_node(
         (accounts::TOKENS, _) if Token::decode(data).is_none() => Err(Error::bad_arguments(
             "the node's data is not a valid token record: manage tokens with `quorate token`",
         )),
-        (teams::ROOT, _) if !state.cluster_version().supports_budgets() => Err(Error::bad_arguments(
-            "a team's budget needs cluster version 6: run `quorate cluster upgrade`",
-        )),
         (teams::ROOT, _) => Budget::decode(data).map(drop),
         (roles::ROOT, role) => {
             let known: BTreeSet<String> = state.access().lines_of(role).iter().map(Line::to_string).collect();
             // Apply rejects the lines that cannot be parsed.
             let mut added = roles::lines(data).flatten().filter(|line| !known.contains(&line.to_string()));
-            added.try_for_each(|line| {
-                check_line(&line, state.cluster_version())?;
-                match &line {
-                    Line::Holder(holder) => check_spelling(holder).map_err(Error::bad_arguments),
-                    Line::Allows { .. } => Ok(()),
+            added.try_for_each(|line| match &line {
+                Line::Holder(holder) => {
+                    check_holder(holder)?;
+                    check_spelling(holder).map_err(Error::bad_arguments)
                 }
+                Line::Allows { path, .. } => check_rule_path(path),
             })
         }
         _ => Ok(()),
-    }
-}
-
-fn check_line(line: &Line, cluster_version: ClusterVersion) -> Result<(), Error> {
-    match line {
-        Line::Holder(holder) => {
-            if matches!(holder.scheme.as_str(), accounts::USER | accounts::TOKEN) {
-                require_support(cluster_version, "users and tokens")?;
-            }
-            if matches!(holder.scheme.as_str(), jwt::SUBJECT | jwt::GROUP) && !cluster_version.supports_jwt()
-            {
-                let detail =
-                    "cluster version 6 is required for JWT identities: run `quorate cluster upgrade`";
-                return Err(Error::bad_arguments(detail));
-            }
-            check_holder(holder)
-        }
-        Line::Allows { path, .. } => {
-            check_rule_path(path)?;
-            match path.split('/').any(|name| name.len() > 1 && name.ends_with('*')) {
-                true => require_support(cluster_version, "name prefixes in rules"),
-                false => Ok(()),
-            }
-        }
     }
 }
 
@@ -268,16 +221,6 @@ mod tests {
             "/quorate/registry/shop/Web",
         ] {
             assert!(check_rule_path(path).is_err(), "{path}");
-        }
-    }
-
-    #[test]
-    fn new_kinds_of_lines_need_cluster_version_3() {
-        for line in ["r /apps/shop-*", "user:ann", "token:ci"] {
-            let line: Line = line.parse().expect("a valid line");
-            let rejected = check_line(&line, ClusterVersion(2)).expect_err("release 0.2.0 cannot enforce it");
-            assert!(rejected.detail.contains("quorate cluster upgrade"), "{rejected}");
-            assert_eq!(check_line(&line, ClusterVersion(3)), Ok(()));
         }
     }
 }

@@ -12,8 +12,12 @@
 
 use std::fmt;
 
-/// The newest cluster version that this build supports. All older versions are supported too.
+/// The newest cluster version that this build supports.
 pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(8);
+
+/// The oldest cluster version at which a member serves clients. Older logs and backups still replay by their own rules,
+/// so apply keeps its gates. No other code needs a gate for this version or an earlier one.
+pub const MINIMUM_VERSION: ClusterVersion = ClusterVersion(8);
 
 /// The release that introduced each cluster version, starting with version 1.
 const RELEASES: [&str; NEWEST_VERSION.0 as usize] =
@@ -58,15 +62,6 @@ impl ClusterVersion {
 
     /// Returns whether ACLs may contain SPIFFE ids. Since version 2.
     pub fn supports_spiffe(self) -> bool {
-        self.0 >= 2
-    }
-
-    /// Returns whether members serve the service instances that are imported from other clusters. Since
-    /// version 2.
-    ///
-    /// This does not affect the state machine, but all members must enable it together. Otherwise they would
-    /// build their consistent-hash rings from different instances, and map the same key to different ones.
-    pub fn supports_links(self) -> bool {
         self.0 >= 2
     }
 
@@ -132,22 +127,6 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether an instance may have tags, several checks and the other
-    /// [extensions](crate::registry::extensions). Since version 3.
-    pub fn supports_tags_and_checks(self) -> bool {
-        self.0 >= 3
-    }
-
-    /// Returns whether an instance is [withheld](crate::registry::state) until it passes its checks. Since version 3.
-    pub fn withholds_starting_instances(self) -> bool {
-        self.0 >= 3
-    }
-
-    /// Returns whether a service's policy may have routes. Since version 3.
-    pub fn supports_routes(self) -> bool {
-        self.0 >= 3
-    }
-
     /// Returns whether a change of an instance's status succeeds beyond a byte quota. Since version 3.
     pub fn exempts_status_from_quotas(self) -> bool {
         self.0 >= 3
@@ -171,16 +150,6 @@ impl ClusterVersion {
         self.0 >= 4
     }
 
-    /// Returns whether all members apply a ring's fixed points per weight. Since version 4.
-    pub fn supports_fixed_points(self) -> bool {
-        self.0 >= 4
-    }
-
-    /// Returns whether a member with damaged files may fetch the state from the leader. Since version 5.
-    pub fn supports_repair(self) -> bool {
-        self.0 >= 5
-    }
-
     /// Returns whether the log records how long sessions have been silent. Since version 6.
     pub fn records_silence(self) -> bool {
         self.0 >= 6
@@ -191,19 +160,8 @@ impl ClusterVersion {
         self.0 >= 6
     }
 
-    /// Returns whether every leader maintains the instances of a stale [source](crate::registry::source). Since
-    /// version 6.
-    pub fn marks_stale_sources(self) -> bool {
-        self.0 >= 6
-    }
-
     /// Returns whether [teams](crate::access::teams) have budgets, and sessions record their team. Since version 6.
     pub fn supports_budgets(self) -> bool {
-        self.0 >= 6
-    }
-
-    /// Returns whether a denied write enters the log without its values. Since version 6.
-    pub(crate) fn omits_denied_values(self) -> bool {
         self.0 >= 6
     }
 
@@ -228,11 +186,6 @@ impl ClusterVersion {
         self.0 >= 5
     }
 
-    /// Returns whether all members tell clients to verify a service's identity. Since version 5.
-    pub fn supports_service_identity(self) -> bool {
-        self.0 >= 5
-    }
-
     /// Returns whether a bulk write gives the keys and services that it changes its own zxid, and leaves the
     /// indexes of all others alone. Since version 5.
     pub(crate) fn stamps_bulk_writes(self) -> bool {
@@ -251,41 +204,9 @@ impl ClusterVersion {
         self.0 >= 5
     }
 
-    /// Returns whether all members can build a ring that [hashes ids](crate::registry::RingKey::Id). Since version 7.
-    pub fn supports_id_hashing(self) -> bool {
-        self.0 >= 7
-    }
-
-    /// Returns whether all members route gRPC's xDS clients to a TLS cluster by a name of its own. Since version 7.
-    pub fn names_tls_clusters(self) -> bool {
-        self.0 >= 7
-    }
-
-    /// Returns whether a lease may create a lock's parents in the write that queues for it. Since version 7.
-    pub fn queues_with_parents(self) -> bool {
-        self.0 >= 7
-    }
-
     /// Returns whether a client that has used up its request ids can still open a lease. Since version 7.
     pub(crate) fn reserves_ids_for_leases(self) -> bool {
         self.0 >= 7
-    }
-
-    /// Returns whether a member may write for a session's [claims](crate::operations::command::Origin::Claim). Since
-    /// version 8.
-    pub fn supports_claims(self) -> bool {
-        self.0 >= 8
-    }
-
-    /// Returns whether all members report their revocations, so that a difference means something. Since version 8.
-    pub fn compares_revocations(self) -> bool {
-        self.0 >= 8
-    }
-
-    /// Returns whether a member may [reject a session's writes](crate::operations::command::Operation::SkipWrites)
-    /// outside the log. Since version 8.
-    pub fn skips_rejected_writes(self) -> bool {
-        self.0 >= 8
     }
 
     /// Returns the release that introduced this version, if this build knows it.

@@ -18,19 +18,6 @@ impl ErrorCause {
         let tagged = TAGS.iter().find(|(_, kind, tag)| error.kind == *kind && error.detail.starts_with(tag));
         tagged.map_or(ErrorCause::Other, |(cause, ..)| *cause)
     }
-
-    /// Infers the cause from the wording of releases up to 0.7.0, whose members send none.
-    #[doc(hidden)]
-    pub fn from_released_text(kind: ErrorKind, text: &str) -> ErrorCause {
-        match kind {
-            ErrorKind::AuthFailed if text.contains("revoked") || text.contains("(exp)") => {
-                ErrorCause::CredentialExpired
-            }
-            ErrorKind::AuthFailed if text.contains("password") => ErrorCause::CredentialInvalid,
-            ErrorKind::QuotaExceeded if text.contains(" watches") => ErrorCause::WatchLimit,
-            _ => ErrorCause::Other,
-        }
-    }
 }
 
 impl Error {

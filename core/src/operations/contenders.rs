@@ -1,5 +1,7 @@
 //! Finds the holders in a lock's queue, from the marks that the known recipes leave on their contenders.
 
+use super::command::queue_number;
+
 /// The data of a reader's node in the SDK's read-write lock.
 pub const READER: &[u8] = b"r";
 /// What the names of readers contain in the read-write locks of kazoo and Curator.
@@ -38,6 +40,20 @@ pub fn semaphore_data(permits: usize) -> String {
     format!("{PERMITS}{permits}")
 }
 
+/// Returns the contenders among a lock's `children` in queue order, each with its number. The first one always holds the
+/// lock.
+pub fn in_order<T>(children: impl IntoIterator<Item = T>, name: impl Fn(&T) -> &str) -> Vec<(u32, T)> {
+    let numbered = children.into_iter().filter_map(|child| Some((queue_number(name(&child))?, child)));
+    let mut queue = Vec::from_iter(numbered);
+    queue.sort_by_key(|(number, _)| *number);
+    queue
+}
+
+/// Returns whether a contender shares its lock with other readers.
+pub fn is_reader(name: &str, data: &[u8]) -> bool {
+    data == READER || READER_MARKERS.iter().any(|marker| name.contains(marker))
+}
+
 /// Returns the kind of a lock and the number of its holders. `queue` has each contender's name and data, in order.
 pub fn holders<'a>(queue: impl ExactSizeIterator<Item = (&'a str, &'a [u8])>) -> (LockKind, usize) {
     let (length, mut queue) = (queue.len(), queue.peekable());
@@ -45,10 +61,7 @@ pub fn holders<'a>(queue: impl ExactSizeIterator<Item = (&'a str, &'a [u8])>) ->
     if let Some(permits) = queue.peek().and_then(|(_, data)| permits(*data)) {
         return (LockKind::Semaphore, permits.clamp(1, length));
     }
-    let is_reader = |(name, data): &(&str, &[u8])| {
-        *data == READER || READER_MARKERS.iter().any(|marker| name.contains(marker))
-    };
-    match queue.take_while(is_reader).count() {
+    match queue.take_while(|(name, data)| is_reader(name, data)).count() {
         0 => (LockKind::Exclusive, length.min(1)),
         readers => (LockKind::Shared, readers),
     }

@@ -5,13 +5,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{self, RegistryPath};
 use super::names::{ADDRESS_BYTES_MAX, bad, check_count, check_label, check_text};
 use super::routes::PolicyChild;
 use super::{Instance, ServiceName};
 use crate::codec::attributes::to_json;
 use crate::error::Error;
-use crate::operations::command::Operation;
 use crate::tree::path::excerpt;
 
 /// The maximum number of names of an identity.
@@ -149,13 +147,6 @@ pub fn child(service: &ServiceName, identity: Option<&ServiceIdentity>) -> Polic
         Bytes::from(to_json(&Stored { names: identity.names.iter().map(|name| name.0.clone()).collect() }))
     };
     (service.identity_path(), identity.map(encode))
-}
-
-/// Returns whether `operation` stores the identity of a service.
-pub fn is_set_by(operation: &Operation) -> bool {
-    operation.written_data().any(|(path, _)| {
-        path.ends_with("/identity") && matches!(layout::classify(path), RegistryPath::Identity(_))
-    })
 }
 
 #[cfg(test)]

@@ -191,13 +191,6 @@ impl Instance {
         }
     }
 
-    /// Deprecated alias of [`Instance::init_health`], which sets the initial health of an instance that is
-    /// being registered. `existing` is the registration that this one replaces, if any.
-    #[deprecated(note = "renamed to `init_health`")]
-    pub fn begin(&mut self, existing: Option<&Instance>) {
-        self.init_health(existing);
-    }
-
     /// Checks that all fields are valid and within their limits.
     ///
     /// # Errors

@@ -1,14 +1,12 @@
 //! The options of a policy that concern keys.
 //!
-//! Like [routes](super::routes), they are stored in a child of the policy's znode, which older SDKs ignore.
+//! Like [routes](super::routes), they are stored in a child of the policy's znode.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{self, RegistryPath};
 use super::names::check_range;
 use crate::error::Error;
-use crate::operations::command::Operation;
 
 /// The maximum of [`PointsPerWeight::Fixed`].
 pub const POINTS_PER_WEIGHT_MAX: u32 = 1 << 16;
@@ -118,11 +116,4 @@ impl KeyOptions {
             .filter(|keys: &KeyOptions| keys.validate().is_ok())
             .unwrap_or_default()
     }
-}
-
-/// Returns the options that `operation` stores for any services.
-pub fn written_key_options(operation: &Operation) -> Vec<KeyOptions> {
-    let written = operation.written_data();
-    let options = written.filter(|(path, _)| matches!(layout::classify(path), RegistryPath::Keys(_)));
-    options.map(|(_, data)| KeyOptions::decode(data)).collect()
 }

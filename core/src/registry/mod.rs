@@ -70,7 +70,7 @@ pub use health_check::{CheckState, HealthCheck};
 pub use identity::{PeerName, ServiceIdentity};
 pub use import::{Import, Imported};
 pub use instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
-pub use keys::{KeyOptions, PointsPerWeight, RingKey, written_key_options};
+pub use keys::{KeyOptions, PointsPerWeight, RingKey};
 pub use layout::ServiceName;
 pub use parsed::ParsedEntry;
 pub use policy::{Balancing, Policy};

@@ -30,8 +30,6 @@ pub enum Cause {
     UnusableInstance,
     /// The ring is larger than gRPC allows by default.
     GrpcRingCap,
-    /// Older releases ignore the fixed points per weight, and would choose another number.
-    OlderReleases,
     /// The ring has its maximum size, so each change takes points from all instances.
     FullRing,
     /// The service is sharded, but its policy does not balance by key.
@@ -47,7 +45,6 @@ impl Cause {
             Cause::Subset => "subset",
             Cause::UnusableInstance => "unusable_instance",
             Cause::GrpcRingCap => "grpc_ring_cap",
-            Cause::OlderReleases => "older_releases",
             Cause::FullRing => "full_ring",
             Cause::NotKeyed => "not_keyed",
         }
@@ -191,14 +188,7 @@ impl Service {
 
     fn check_points(&self, policy: &Policy, warnings: &mut Vec<Warning>) {
         let (command, weights) = (format!("quorate service policy {}", self.name()), self.ring_weights());
-        let (size, points) = policy.sizing().allocate(&weights, self.points_per_weight());
-        if points != policy.sizing().allocate(&weights, None).1 {
-            let text = format!(
-                "SDKs and members up to release 0.3.0 choose other owners, because they ignore the fixed points per \
-                 weight; upgrade them, or move keys once with: {command} --points-per-weight auto"
-            );
-            warnings.push((Cause::OlderReleases, text));
-        }
+        let (size, _) = policy.sizing().allocate(&weights, self.points_per_weight());
         let unit = self.points_per_weight().unwrap_or_else(|| automatic_points_per_weight(&weights));
         let (max, total) = (size.max, total_weight(&weights));
         if total * u64::from(unit) > max {

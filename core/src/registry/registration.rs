@@ -27,19 +27,6 @@ pub fn validate(instance: &Instance) -> Result<(), Error> {
     instance.validate()
 }
 
-/// Checks that `instance` has [extensions](super::extensions) only if the cluster version supports them.
-///
-/// # Errors
-/// [`ErrorKind::BadArguments`], with the command that upgrades the cluster.
-pub fn check_supported(instance: &Instance, supports_tags_and_checks: bool) -> Result<(), Error> {
-    let detail = "tags, check options, several checks, maintenance reasons and turning off panic mode require \
-                  cluster version 3; run: quorate cluster upgrade";
-    match supports_tags_and_checks || !instance.has_extensions() {
-        true => Ok(()),
-        false => Err(Error::bad_arguments(detail)),
-    }
-}
-
 /// Keeps an instance in maintenance mode when it registers again, so that a restart does not undo an
 /// operator's decision.
 ///

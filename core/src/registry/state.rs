@@ -19,8 +19,7 @@ use crate::codec::instance_state::{departure_reason, set_health};
 pub enum HealthState {
     /// The instance has never passed its checks, and is not withheld for that yet.
     ///
-    /// It stays in this state below cluster version 3: a leader of release 0.2.0 would not probe a withheld instance,
-    /// which could then never pass. Later leaders move it to `Starting`.
+    /// Stored records can have this state. The leader moves them to `Starting`.
     Unchecked,
     /// The instance has never passed its checks, and is withheld until it does.
     Starting,

@@ -11,7 +11,7 @@ use crate::id::Timestamp;
 impl State {
     /// Returns the user `name`, if there is one.
     pub fn find_user(&self, name: &str) -> Option<User> {
-        check_name(name).ok().filter(|()| self.cluster_version().supports_access_policy())?;
+        check_name(name).ok()?;
         let (hash, changed) = self.system_node(&format!("{USERS}/{name}"))?;
         Some(User { name: name.into(), hash: String::from_utf8_lossy(hash).into_owned(), changed })
     }
@@ -21,11 +21,10 @@ impl State {
     /// # Errors
     /// [`ErrorKind::AuthFailed`] if the token is unknown, revoked or expired.
     pub fn authenticate_token(&self, text: &[u8], now: Timestamp) -> Result<Vec<Identity>, Error> {
-        // Clients of release 0.7.0 look for "revoked" in the text.
         let rejected = |cause| {
             Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired").with_cause(cause)
         };
-        let Some(id) = Token::id_in(text).filter(|_| self.cluster_version().supports_access_policy()) else {
+        let Some(id) = Token::id_in(text) else {
             return Err(rejected(ErrorCause::CredentialInvalid));
         };
         let Some((data, changed)) = self.system_node(&format!("{TOKENS}/{id}")) else {

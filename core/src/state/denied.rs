@@ -14,9 +14,6 @@ impl State {
     /// Returns the operation to propose in place of `operation`, if that has a value and this state denies it. The
     /// result is binding only if the state has all writes that precede the operation.
     pub fn without_denied_values(&self, operation: &Operation, identities: &[Identity]) -> Option<Operation> {
-        if !self.cluster_version().omits_denied_values() {
-            return None;
-        }
         // Every state has two ACLs: the open one, and the read-only one of `/zookeeper/config`. Without rules or
         // further ACLs, every client can write somewhere, so the check is not worth its cost for each write.
         if self.access.is_open() && self.acls.id_end() <= 2 {

@@ -444,7 +444,7 @@ impl Boot {
             lost.is_opening.store(false, Ordering::Relaxed);
             Member::start(&config, &platform, bootstrapped, storage, metrics).await
         };
-        let mut components = match opened.await {
+        let components = match opened.await {
             _ if !incarnation.is_alive() => return,
             Ok(components) => components,
             Err(ServerError::Bootstrap(BootstrapError::DiskLost { .. })) if is_lost => {

@@ -136,11 +136,10 @@ impl TryFrom<v1::ErrorDetail> for Error {
             .map_err(|_| WireError::UnknownValue { field: "error.kind", value: detail.kind })?;
         let kind = kind.try_into()?;
         let cause = match v1::ErrorCause::try_from(detail.cause) {
-            Ok(v1::ErrorCause::Unspecified) => ErrorCause::from_released_text(kind, &detail.detail),
             Ok(v1::ErrorCause::CredentialExpired) => ErrorCause::CredentialExpired,
             Ok(v1::ErrorCause::CredentialInvalid) => ErrorCause::CredentialInvalid,
             Ok(v1::ErrorCause::WatchLimit) => ErrorCause::WatchLimit,
-            Ok(v1::ErrorCause::Other) | Err(_) => ErrorCause::Other,
+            Ok(v1::ErrorCause::Other | v1::ErrorCause::Unspecified) | Err(_) => ErrorCause::Other,
         };
         Ok(Error { kind, detail: detail.detail, operation: detail.operation }.with_cause(cause))
     }

@@ -43,21 +43,14 @@ impl From<&ShardMap> for v1::ShardSummary {
     fn from(map: &ShardMap) -> v1::ShardSummary {
         let summary = map.summary();
         let holders = summary.held.into_iter();
-        let (passed_over, loading): (Vec<_>, Vec<_>) =
-            summary.attempts.iter().partition(|(_, attempt)| attempt.is_passed_over);
-        let passed_over = passed_over.into_iter().map(|(id, attempt)| v1::PassedOverInstance {
-            instance_id: id.to_string(),
-            failures: attempt.failures,
-            delay_ms: attempt.delay().as_millis() as u32,
-        });
         let placement = match map.placement() {
             ShardPlacement::Even => v1::ShardPlacement::Even,
             _ => v1::ShardPlacement::Ring,
         };
         v1::ShardSummary {
             placement: placement.into(),
-            loading: loading.into_iter().map(|(id, _)| id.to_string()).collect(),
-            passed_over: passed_over.collect(),
+            loading: summary.attempts.iter().map(|(id, _)| id.to_string()).collect(),
+            passed_over: Vec::new(),
             failed_loads: map
                 .table()
                 .failed_attempts()

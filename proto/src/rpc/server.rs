@@ -119,14 +119,6 @@ impl<K, T> Server<K, T> {
         self
     }
 
-    /// The former name of [`Self::mirror_compression`]. It is kept because released SDK versions expose it
-    /// through their `proto` module.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn answer_compressed(self, encoding: CompressionEncoding) -> Self {
-        self.mirror_compression(encoding)
-    }
-
     /// Limits the size of a decoded request. The default is 4 MiB.
     #[must_use]
     pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {

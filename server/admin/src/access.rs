@@ -11,7 +11,6 @@ use quorate_core::access::accounts::{self, TOKENS, Token, USERS};
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::access::policy::{self, Policy};
 use quorate_core::access::roles::Role;
-use quorate_core::access::validation::require_support;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::command::{Create, Operation};
@@ -62,7 +61,7 @@ impl AccessAdmin {
         edit: impl Fn(&mut Policy) -> Result<(), Error>,
     ) -> Result<Policy, Error> {
         loop {
-            self.prepare(caller, "the access policy").await?;
+            self.require_admin(caller).await?;
             let exists = ReadRequest::Exists { path: policy::PATH.into(), watch: None };
             // Read the version first. If the policy changes in between, the write then fails and is retried.
             let stored = self.coordinator.system().read_as_superuser(&exists);
@@ -97,7 +96,7 @@ impl AccessAdmin {
     /// `BadArguments` for an invalid name or password; `NodeExists` if the user exists.
     pub async fn add_user(&self, caller: &[Identity], name: &str, password: &[u8]) -> Result<Zxid, Error> {
         let path = user_path(name)?;
-        self.prepare(caller, "users").await?;
+        self.require_admin(caller).await?;
         let hash = self.hash(password).await?;
         self.create(caller, path, hash, CreateMode::Persistent).await.map_err(about("user", name))
     }
@@ -113,7 +112,7 @@ impl AccessAdmin {
         password: &[u8],
     ) -> Result<Zxid, Error> {
         let path = user_path(name)?;
-        self.prepare(caller, "users").await?;
+        self.require_admin(caller).await?;
         let data = Some(self.hash(password).await?.into());
         // A caller whose own password was changed in the meantime must not undo that.
         self.coordinator.authorizer().check_credentials(caller)?;
@@ -151,7 +150,7 @@ impl AccessAdmin {
     ) -> Result<(String, String, Token), Error> {
         accounts::check_name(name)?;
         check_range("ttl_ms", ttl_ms, TOKEN_TTL_MS[0], TOKEN_TTL_MS[1])?;
-        self.prepare(caller, "tokens").await?;
+        self.require_admin(caller).await?;
         let ttl_ms = ttl_ms.cast_signed();
         let expiry = Timestamp(self.coordinator.view().time_of_day().0 + ttl_ms);
         let (id, text, token) =
@@ -183,19 +182,13 @@ impl AccessAdmin {
         Ok(tokens.filter(|(_, token)| now < token.expiry).collect())
     }
 
-    /// Checks that `caller` has the admin role, and that the cluster version supports `feature`. Call this
-    /// before proposing a change to Raft. The check first waits until this member has applied all committed
-    /// writes.
-    pub(crate) async fn prepare(&self, caller: &[Identity], feature: &str) -> Result<(), Error> {
-        self.coordinator.availability().wait_first_upgrade().await?;
+    /// Waits until this member has applied all committed writes, and checks that `caller` has the admin role.
+    async fn require_admin(&self, caller: &[Identity]) -> Result<(), Error> {
         self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
-        self.coordinator.view().with_state(|state| {
-            require_support(state.cluster_version(), feature)?;
-            match state.has_role(caller, Role::Admin) {
-                true => Ok(()),
-                false => Err(needs_admin()),
-            }
-        })
+        match self.coordinator.view().with_state(|state| state.has_role(caller, Role::Admin)) {
+            true => Ok(()),
+            false => Err(needs_admin()),
+        }
     }
 
     async fn hash(&self, password: &[u8]) -> Result<String, Error> {

@@ -42,18 +42,12 @@ impl InitialAccess {
     /// A write failed, and the caller should retry.
     pub async fn apply(&self, admin: &ClusterAdmin, access: &AccessAdmin) -> Result<(), Error> {
         let coordinator = &admin.coordinator;
-        coordinator.availability().wait_first_upgrade().await?;
         coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         let exists = ReadRequest::Exists { path: policy::PATH.into(), watch: None };
         if coordinator.system().read_as_superuser(&exists).is_ok() {
             return Ok(());
         }
-        // A new cluster settles for an older version if a member starts late.
-        if !coordinator.view().cluster_version().supports_access_policy() {
-            admin.upgrades.upgrade(false).await?;
-        }
         let caller = [Identity::superuser()];
-        access.prepare(&caller, "the access policy").await?;
         let create = |path, data| access.create(&caller, path, data, CreateMode::Persistent);
         if let Some(password) = &self.admin_password {
             unless_exists(access.add_user(&caller, ADMIN, password.as_bytes()).await)?;

@@ -1,21 +1,17 @@
-//! Upgrades the cluster version at the operator's request, once every member supports the new version.
+//! Raises the cluster version.
 //!
-//! A new cluster has no older release to roll back to, so its first leader upgrades it automatically.
+//! Members raise an older cluster to the [minimum](MINIMUM_VERSION) by themselves, and a new one to the newest version
+//! that they all support. Any other upgrade ends the way back to an earlier release, so it takes the operator's request.
 
 use quorate_consensus::MemberVersion;
 use quorate_coordination::Coordinator;
-use quorate_core::cluster::version::ClusterVersion;
+use quorate_core::cluster::version::{ClusterVersion, MINIMUM_VERSION};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::Consistency;
 use quorate_proto::v1;
 use quorate_runtime::backoff::Backoff;
-
-/// The cluster version that every member of a new cluster is assumed to support, unless the member has
-/// reported its own version. Every release after 0.1.0 supports this version, and release 0.1.0 cannot join a
-/// cluster that only later releases bootstrapped.
-const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 
 /// Raises the cluster version.
 #[derive(Clone, Debug)]
@@ -55,36 +51,42 @@ impl Upgrades {
         Ok(v1::UpgradeResponse { rules_before: before.0, rules_now, rules_newest: newest.0, members })
     }
 
-    /// Upgrades a new cluster to the newest version that all its members support. Acts only while this member
-    /// is the leader. `at_bootstrap` has the versions that the other members reported during bootstrap.
-    pub async fn run_first_upgrade(self, at_bootstrap: Vec<MemberVersion>) {
-        self.coordinator
-            .system()
-            .while_leader(|leader| Upgrades::new(leader).upgrade_new_cluster(&at_bootstrap))
-            .await;
-    }
-
-    /// Raises a new cluster's version to the newest one that all members support, and retries until that
-    /// succeeds. An unreachable member is assumed to support the version that it reported during bootstrap.
-    ///
-    /// The leader does not wait for unreachable members, because the upgrade is urgent. At its initial
-    /// version, the cluster cannot detect that a member's data directory was replaced with an older copy.
-    async fn upgrade_new_cluster(self, at_bootstrap: &[MemberVersion]) {
-        let supported = |member: &MemberVersion| {
-            let earlier = || at_bootstrap.iter().find(|earlier| earlier.member == member.member)?.newest;
-            member.newest.or_else(earlier).unwrap_or(OWN_ID_SINCE)
-        };
-        let mut backoff = Backoff::BACKGROUND;
-        while self.coordinator.availability().awaits_first_upgrade() {
-            let members = self.coordinator.replica().member_versions().await;
-            let common = members.iter().map(supported).min();
-            if let Some(common) = common.filter(|common| *common > ClusterVersion::FIRST)
-                && let Err(error) = self.set_cluster_version(common).await
-            {
-                tracing::debug!(%error, "failed to set the new cluster's version; will retry");
+    /// Returns once the cluster has the minimum version. `at_bootstrap` has the versions that the other members
+    /// reported during bootstrap.
+    pub async fn run_automatic_upgrade(self, at_bootstrap: Vec<MemberVersion>) {
+        let replica = self.coordinator.replica();
+        let mut backoff = Backoff::default();
+        while !replica.has_minimum_version() {
+            if let Err(error) = self.upgrade_automatically(&at_bootstrap).await {
+                tracing::debug!(%error, "failed to raise the cluster version; will retry");
             }
             backoff.wait().await;
         }
+    }
+
+    async fn upgrade_automatically(&self, at_bootstrap: &[MemberVersion]) -> Result<(), Error> {
+        let replica = self.coordinator.replica();
+        self.coordinator.availability().until_current().await;
+        self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
+        let version = self.coordinator.view().cluster_version();
+        let is_new = replica.has_own_id() && version == ClusterVersion::FIRST;
+        // Every release's leader upgrades a new cluster. An older cluster needs this member, as 0.9.1 may lead it.
+        if version >= MINIMUM_VERSION || (is_new && !replica.is_leader()) {
+            return Ok(());
+        }
+        let members = replica.member_versions().await;
+        let supporters = members.iter().filter(|member| member.newest >= Some(MINIMUM_VERSION));
+        // Members that lack the version stop at the upgrade, so the others must be a quorum. Requiring all members
+        // would let one dead member keep the cluster from serving, and so from removing that member.
+        if !replica.is_quorum(&Vec::from_iter(supporters.map(|member| member.member))) {
+            return Ok(());
+        }
+        let supported = |member: &MemberVersion| {
+            let earlier = || at_bootstrap.iter().find(|earlier| earlier.member == member.member)?.newest;
+            member.newest.or_else(earlier)
+        };
+        let common = members.iter().map(supported).min().flatten().filter(|_| is_new);
+        self.set_cluster_version(common.unwrap_or(MINIMUM_VERSION).max(MINIMUM_VERSION)).await
     }
 
     async fn set_cluster_version(&self, cluster_version: ClusterVersion) -> Result<(), Error> {

@@ -19,6 +19,7 @@ pub mod config;
 pub mod leadership;
 pub mod membership;
 pub mod peers;
+mod platform;
 pub mod proposals;
 mod raft;
 pub mod reads;
@@ -29,6 +30,7 @@ pub mod startup;
 
 pub use leadership::Leadership;
 pub use peers::handshake::MemberVersion;
+pub use platform::Platform;
 pub use proposals::Capacity;
 pub use reads::session_touches::SessionTouches;
 pub use replica::{LeaderProgress, MemberProgress, Replica, Wiring};

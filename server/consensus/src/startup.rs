@@ -150,8 +150,6 @@ pub struct Stores {
     pub(super) durable: Option<CheckpointMeta>,
     disk: Arc<dyn Files>,
     pub(crate) is_repairing: bool,
-    /// Whether this member has its original log back during an [inherited](crate::repair::inherited) repair.
-    pub(crate) may_resume: bool,
 }
 
 /// The result of [`start_raft`].
@@ -166,7 +164,6 @@ pub struct Started {
     pub(crate) revert_requests: RevertRequests,
     pub(crate) ticker: Ticker,
     pub(crate) identity: Identity,
-    pub(crate) may_resume: bool,
 }
 
 /// Opens the log and loads the checkpoint. An existing member starts through [`crate::repair::open`] instead, which
@@ -236,15 +233,7 @@ pub(crate) fn open_inspected(
     };
     let checkpointer = Checkpointer::start(store, disk.work).map_err(StorageError::Thread)?;
     let applied_index = durable.as_ref().map_or(0, |meta| meta.applied.index);
-    let stores = Stores {
-        log,
-        checkpointer,
-        files,
-        durable,
-        disk: disk.files.clone(),
-        is_repairing: false,
-        may_resume: false,
-    };
+    let stores = Stores { log, checkpointer, files, durable, disk: disk.files.clone(), is_repairing: false };
     Ok(Opened { state, applied_index, stores })
 }
 
@@ -259,7 +248,7 @@ pub async fn start_raft(
     metrics: &Metrics,
 ) -> Result<Started, StorageError> {
     let raft_config = raft_config(config)?;
-    let Stores { mut log, checkpointer, files, durable, disk, is_repairing, may_resume } = stores;
+    let Stores { mut log, checkpointer, files, durable, disk, is_repairing } = stores;
     if let Some(meta) = &durable {
         log.reconcile_with_checkpoint(meta.applied)
             .await
@@ -317,17 +306,7 @@ pub async fn start_raft(
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
     let identity = Identity::load(disk, &config.data_dir)?;
-    Ok(Started {
-        raft,
-        network,
-        boots_in_log,
-        log: tail,
-        maintenance,
-        revert_requests,
-        ticker,
-        identity,
-        may_resume,
-    })
+    Ok(Started { raft, network, boots_in_log, log: tail, maintenance, revert_requests, ticker, identity })
 }
 
 /// Returns the stored vote. A directory that a release up to 0.5.0 has restored has a checkpoint at `applied`

@@ -36,28 +36,20 @@ pub struct Context<'a> {
     address: &'a str,
     /// The address that `localhost` means.
     local: &'a str,
-    /// Before cluster version 4, a check probes only its instance, for at most its interval.
-    has_all_options: bool,
 }
 
 impl<'a> Context<'a> {
     pub fn new(call: &Call<'_>, node: &'a Node, instance: &'a Instance) -> Context<'a> {
         let address = instance.address.as_str();
-        let has_all_options = call.coordinator().view().cluster_version().supports_consul_options();
         // With shared ids, the caller's address is that of a proxy.
-        let local =
-            if has_all_options && !call.shared.settings.has_shared_ids { &node.address } else { address };
-        Context { address, local, has_all_options }
+        let local = if call.shared.settings.has_shared_ids { address } else { &node.address };
+        Context { address, local }
     }
 
     /// Returns the value of `HealthCheck::host` for the host in a check's target.
     fn host(&self, given: &str) -> String {
         let host = match given.parse::<IpAddr>() {
-            Ok(IpAddr::V6(Ipv6Addr::LOCALHOST))
-                if self.has_all_options && self.local.parse() == Ok(Ipv4Addr::LOCALHOST) =>
-            {
-                given
-            }
+            Ok(IpAddr::V6(Ipv6Addr::LOCALHOST)) if self.local.parse() == Ok(Ipv4Addr::LOCALHOST) => given,
             Ok(IpAddr::V4(Ipv4Addr::LOCALHOST) | IpAddr::V6(Ipv6Addr::LOCALHOST)) => self.local,
             Ok(ip) if ip.is_unspecified() => self.local,
             Ok(ip) if self.address.parse() == Ok(ip) => self.address,
@@ -127,12 +119,11 @@ fn set_probe(check: &mut HealthCheck, fields: &mut Fields, context: &Context<'_>
         return Ok(());
     }
     check.interval_ms = interval_ms.max(INTERVAL_MS_MIN);
-    check.timeout_ms =
-        timeout_ms.clamp(TIMEOUT_MS_MIN, if context.has_all_options { u32::MAX } else { check.interval_ms });
+    check.timeout_ms = timeout_ms.max(TIMEOUT_MS_MIN);
     let (field, target, uses_tls) = if !http.is_empty() {
         let (target, uses_tls) = apply_url(&mut request, &http)
             .ok_or_else(|| fields.invalid("HTTP", "must be an http:// or https:// URL"))?;
-        request.emulates_consul = context.has_all_options;
+        request.emulates_consul = true;
         check.probe = Probe::Http(request);
         ("HTTP", target, uses_tls)
     } else if !tcp.is_empty() {

@@ -21,7 +21,6 @@ use crate::service_definition;
 /// Handles `agent/service/register`.
 pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
-    discovery.wait_first_upgrade().await;
     let (instance, alias) = service_definition::parse(call, fields, &node)?;
     let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
     // Clients repeat their registration, which must not undo an operator's maintenance or drain.

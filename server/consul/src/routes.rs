@@ -294,7 +294,7 @@ async fn serve(
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
             if let Some(client) = forwarded {
-                session::identify_client(&mut call, client).await;
+                call.identities.push(client);
             }
             retry_transient(|| store(&call, endpoint, &method, key, &body)).await
         }

@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use quorate_coordination::client_memory::SharedCharge;
 use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
-use quorate_core::cluster::Indexes;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{ParsedEntry, Service, layout};
 use quorate_discovery::Directory;
@@ -247,9 +246,8 @@ impl Cached {
     fn refresh(&mut self, call: &Call<'_>, query: &Query, registry_version: Zxid) {
         let (directory, coordinator) = (call.directory(), call.coordinator());
         let (access, acl_changes, floor, namespace_changed) = coordinator.view().with_state(|state| {
-            let indexes = state.cluster_version().supports_kv().then_some(state.cluster().indexes);
             let namespace_changed = state.children_changed(&format!("{}/{}", layout::ROOT, query.namespace));
-            (state.access().clone(), state.acl_changes(), indexes.map(Indexes::floor), namespace_changed)
+            (state.access().clone(), state.acl_changes(), state.cluster().indexes.floor(), namespace_changed)
         });
         let only = query.service().map(|name| directory.service(name));
         let registry = match only.as_ref().map(|only| only.version()) {
@@ -257,9 +255,8 @@ impl Cached {
             Some(Zxid(0)) => namespace_changed,
             own => own.unwrap_or(registry_version),
         }
-        .max(floor.unwrap_or_default());
+        .max(floor);
         let last = self.inputs.replace(Inputs { registry, access: access.clone(), acl_changes });
-        let is_first = last.is_none();
         let same_permissions =
             last.filter(|last| Arc::ptr_eq(&last.access, &access) && last.acl_changes == acl_changes);
         if same_permissions.as_ref().is_some_and(|last| last.registry == registry) {
@@ -269,10 +266,6 @@ impl Cached {
         services.retain(|service| service.name().namespace() == query.namespace);
         let newest = services.iter().map(|service| service.version()).max().unwrap_or(Zxid(0));
         self.version = self.version.max(registry.max(newest).0).max(1);
-        if floor.is_none() && same_permissions.is_none() && !is_first {
-            // Before cluster version 4, the state does not record when permissions changed.
-            self.version = coordinator.view().last_zxid().0;
-        }
         let load = |service: Arc<Service>| {
             let index = self.services.binary_search_by(|known| known.service.name().cmp(service.name()));
             match index.map(|index| &self.services[index]) {

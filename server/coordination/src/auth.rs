@@ -150,7 +150,6 @@ impl Authenticator {
         coordinator.authorizer().note_revocable_caller();
         let now = coordinator.view().time_of_day();
         if is_jwt(credential.trim_ascii()) {
-            check_jwt_support(coordinator)?;
             let identities = coordinator.authorizer().issuers().verify_now(credential.trim_ascii(), now)?;
             return limit_groups(coordinator, identities);
         }
@@ -239,12 +238,6 @@ fn find_user(coordinator: &Coordinator, credential: &[u8]) -> Option<User> {
 }
 
 async fn verify_jwt(coordinator: &Coordinator, token: &[u8]) -> Result<Vec<Identity>, Error> {
-    if check_jwt_support(coordinator).is_err() {
-        // The cluster may be new, or may just have been upgraded through another member.
-        coordinator.availability().wait_first_upgrade().await?;
-        coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
-        check_jwt_support(coordinator)?;
-    }
     coordinator.authorizer().note_revocable_caller();
     let identities =
         coordinator.authorizer().issuers().verify(token, coordinator.view().time_of_day()).await?;
@@ -264,17 +257,6 @@ fn limit_groups(coordinator: &Coordinator, mut identities: Vec<Identity>) -> Res
         return Err(Error::new(ErrorKind::AuthFailed, detail));
     }
     Ok(identities)
-}
-
-/// Rejects JWTs until all members support them. Older ones would apply the writes of a JWT's identities differently.
-fn check_jwt_support(coordinator: &Coordinator) -> Result<(), Error> {
-    if coordinator.view().cluster_version().supports_jwt() {
-        return Ok(());
-    }
-    Err(Error::new(
-        ErrorKind::AuthFailed,
-        "cluster version 6 is required for JWTs: run `quorate cluster upgrade`",
-    ))
 }
 
 async fn verify_password(

@@ -39,7 +39,6 @@ pub struct Availability {
     pub(crate) serves_sessions: watch::Sender<bool>,
     /// How long writes have been pending, while none was applied.
     pub(crate) write_stall: Mutex<Duration>,
-    pub(crate) view: Opaque<View>,
     pub(crate) local: Opaque<Arc<LocalState>>,
     pub(crate) replica: Replica,
     pub(crate) metrics: Opaque<Metrics>,

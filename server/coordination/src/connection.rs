@@ -115,20 +115,7 @@ impl Sessions {
 
     /// Like [`Sessions::connect`], for a session with claims. While the disks are full, the connection is
     /// [read-only](Connection::read_only).
-    ///
-    /// # Errors
-    /// Also `Unimplemented` before cluster version 8.
     pub async fn connect_with_claims(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
-        let is_supported = || self.writes.view.cluster_version().supports_claims();
-        if !is_supported() {
-            // This member may not have applied the upgrade yet.
-            self.availability.wait_first_upgrade().await?;
-            self.reads.wait_fresh(Consistency::Linearizable).await?;
-        }
-        if !is_supported() {
-            let detail = "this client needs cluster version 8: upgrade all members to release 0.9.0, and run: quorate cluster upgrade";
-            return Err(Error::new(ErrorKind::Unimplemented, detail));
-        }
         match self.replica.write_rejection() {
             None => self.connect_as(connect, SessionKind::WithClaims).await,
             Some(why) => self.connect_read_only(connect, Error::new(ErrorKind::Overloaded, why)).await,
@@ -260,8 +247,7 @@ impl Sessions {
     /// replies, although their numbers were never applied.
     fn skipped_earlier(&self, session: SessionId, acknowledged: WriteNumber) -> Option<Skipped> {
         let first = self.local.with_state(|state| state.session(session))?.last_applied.next();
-        let has_skipped = (first..WRITE_NUMBER_MAX).contains(&acknowledged)
-            && self.writes.view.cluster_version().skips_rejected_writes();
+        let has_skipped = (first..WRITE_NUMBER_MAX).contains(&acknowledged);
         has_skipped.then(|| Skipped {
             first,
             error: Error::new(ErrorKind::Overloaded, "the write was rejected; retry with backoff"),

@@ -57,7 +57,6 @@ impl Coordinator {
             is_ready: watch::Sender::new(false),
             serves_sessions: watch::Sender::new(false),
             write_stall: Default::default(),
-            view: view.clone(),
             local: local.clone(),
             replica: replica.clone(),
             metrics: metrics.clone(),

@@ -108,7 +108,7 @@ impl Sessions {
             return None;
         }
         self.local.with_state(|state| {
-            // Older members could not decode a record.
+            // Expiry also runs while an old cluster waits for its upgrade.
             let is_supported = state.cluster_version().records_silence();
             let epoch_of = |id| state.session(id).filter(|_| is_supported).map(|session| session.epoch);
             self.deadlines.with_silences(|silences| {

@@ -24,7 +24,6 @@ mod coordinator;
 pub mod deadlines;
 pub mod expiry;
 pub mod exports;
-mod first_upgrade;
 pub mod heartbeat;
 mod kv_sessions;
 mod leader;

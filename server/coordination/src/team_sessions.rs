@@ -38,8 +38,7 @@ impl Sessions {
     /// client would otherwise keep it alive by reconnecting.
     pub fn reject_uncharged(&self, session: SessionId) {
         let is_new = self.local.with_state(|state| {
-            state.cluster_version().supports_budgets()
-                && state.team_of_session(session).is_none()
+            state.team_of_session(session).is_none()
                 && state.session(session).is_some_and(|view| view.ephemerals == 0)
         });
         if is_new {

@@ -29,12 +29,13 @@ use quorate_core::operations::description::Feature;
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::Consistency;
 use quorate_core::operations::step::{Rights, Step};
-use quorate_core::registry::{identity, shards, written_key_options};
+use quorate_core::registry::shards;
 use quorate_core::state::Caller;
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::Usage;
 use quorate_state::local_state::{AttachParams, CallResult};
 use quorate_state::proposal::Proposal;
+use quorate_transport::security::identity;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, trace_span};
 
@@ -67,7 +68,7 @@ impl Writes {
         request: Option<RequestId>,
     ) -> CallResult {
         let session = self.claimant.as_ref().map(|claimant| claimant.session);
-        let admitted = self.admit(&operation, &identities, session).await;
+        let admitted = self.admit(&operation, &identities, session);
         admitted.inspect_err(|rejection| {
             self.authorizer.audit_rejected_write(&operation, &identities, rejection)
         })?;
@@ -124,8 +125,8 @@ impl Writes {
         Ok(denied)
     }
 
-    /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
-    async fn admit(
+    /// Rejects a write that exceeds a limit, is invalid or lacks a required role, before it reaches the log.
+    fn admit(
         &self,
         operation: &Operation,
         identities: &[Identity],
@@ -143,23 +144,13 @@ impl Writes {
                 .map(|step| (step.path, usage(&step)));
             self.local.load().count_parts(Caller { identities, session }, &mut parts);
         }
-        // An operation that older members cannot decode must not reach the log before the upgrade.
-        match operation.describe().feature {
-            Feature::Base => {}
-            Feature::Bulk => self.local.with_state(|state| state.authorize_bulk_write(identities))?,
-            Feature::Kv => self.local.with_state(|state| state.require_kv())?,
+        if operation.describe().feature == Feature::Bulk {
+            self.local.with_state(|state| state.authorize_bulk_write(identities))?;
         }
         self.limits.check(operation)?;
         self.authorizer.authorize_export_changes(operation, identities)?;
         if roles::touches_admin_only(operation) {
-            // Box this rarely used future, because it would otherwise enlarge the future of every write.
-            Box::pin(self.authorize_role_write(operation, identities)).await?;
-        }
-        for keys in written_key_options(operation) {
-            Box::pin(self.availability.require_key_options(keys)).await?;
-        }
-        if identity::is_set_by(operation) {
-            Box::pin(self.availability.require_service_identity()).await?;
+            self.validate_role_write(operation, identities)?;
         }
         if shards::needs_check(operation) {
             self.local.with_state(|state| shards::check_write(state, operation, identities))?;
@@ -169,6 +160,17 @@ impl Writes {
             self.local.with_state(|state| validation::check_quota_paths(state, operation))?;
         }
         Ok(())
+    }
+
+    /// Validates a write to the nodes that define roles, accounts or links.
+    fn validate_role_write(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        self.local.with_state(|state| {
+            // Apply denies every other caller.
+            if state.has_role(identities, Role::Admin) {
+                validation::check_deletions(state, operation)?;
+            }
+            validation::check_write(state, operation, identity::check_exact)
+        })
     }
 
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
@@ -303,7 +305,7 @@ impl Writes {
         operation: Operation,
         is_denial_foreseen: bool,
     ) -> Result<Command, Error> {
-        let operation = match self.admit(&operation, identities, Some(session)).await {
+        let operation = match self.admit(&operation, identities, Some(session)) {
             Ok(()) if is_denial_foreseen => Box::pin(self.confirm_denial(operation, identities)).await?,
             Ok(()) => operation,
             Err(rejection) => {

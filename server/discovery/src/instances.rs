@@ -10,7 +10,6 @@ use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration};
 
-use crate::admission::check_acceptable;
 use crate::resumption::has_history;
 use crate::writer::Writer;
 
@@ -104,12 +103,6 @@ impl Instances {
         let change = |entry: &ParsedEntry| {
             let mut instance = entry.instance.clone();
             instance.set_mode(mode, reason);
-            if !reason.is_empty() {
-                registration::check_supported(
-                    &instance,
-                    self.writer.cluster_version().supports_tags_and_checks(),
-                )?;
-            }
             let has_marker = self.writer.directory.maintenance_marker(service, id).is_some();
             plan::change_mode(service, entry, &instance, has_marker).map(Some)
         };
@@ -123,7 +116,7 @@ impl Instances {
                     return Err(error);
                 }
                 let plan = || plan::keep_in_maintenance(service, id, reason, has_marker()).map(Some);
-                let zxid = self.writer.commit_once(identities, None, request, plan).await?;
+                let zxid = self.writer.committer().commit_once(identities, None, request, plan).await?;
                 // An instance that has returned meanwhile did not find the node.
                 let catch_up = |entry: &ParsedEntry| if has_marker() { change(entry) } else { Ok(None) };
                 match self.writer.change_current_entry(service, id, identities, None, catch_up).await {
@@ -175,7 +168,8 @@ impl Instances {
         let change = |entry: &ParsedEntry| {
             self.writer.directory.check_changeable(service, entry, identities)?;
             let instance = edit(entry)?;
-            check_acceptable(&self.writer.coordinator, &instance)?;
+            registration::validate(&instance)?;
+            self.writer.coordinator.limits().check_targets.check(&instance)?;
             plan::update(service, entry, &instance).map(Some)
         };
         self.writer.change_entry(service, id, identities, change).await

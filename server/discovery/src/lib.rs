@@ -3,27 +3,25 @@
 //! Each part owns its state, and uses only the parts above it:
 //!
 //! - [`directory`] holds this member's in-memory copy of the registry, and shows each caller what it may read. It knows
-//!   from [`restore_grace`] when instances may be missing after a restore.
+//!   when instances may be missing after a restore.
 //! - `writer` commits the changes that [core plans](quorate_core::registry::plan), and retries them on conflicts.
-//! - [`registrar`] registers instances, and [`instances`] changes and removes them. `admission` validates for both.
-//! - [`locks`] holds locks, ephemeral nodes and shards, for unary calls and for the claims of sessions.
+//! - [`registrar`] registers instances, and [`instances`] changes and removes them.
+//! - [`holdings`] keeps registrations and shards, for unary calls and for the claims of sessions.
 //! - [`policies`] writes traffic policies.
 //! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
 //! - [`sources`] marks and removes the instances of a Kubernetes cluster whose syncer is gone.
 //! - [`links`] imports services and configuration from linked clusters, and exports them to such clusters.
 
-mod admission;
 pub mod checks;
 pub mod demand;
 pub mod directory;
+pub mod holdings;
 pub mod instances;
 pub mod links;
-pub mod locks;
 pub mod policies;
 pub mod registrar;
 pub mod reports;
-pub mod restore_grace;
 mod resumption;
 pub mod sources;
 mod writer;
@@ -31,6 +29,8 @@ mod writer;
 use std::sync::Arc;
 
 use quorate_coordination::Coordinator;
+use quorate_core::registry::layout;
+use quorate_locks::Locks;
 use quorate_runtime::opaque::Opaque;
 
 pub use self::directory::Directory;
@@ -38,8 +38,8 @@ pub use self::links::Links;
 
 use self::checks::{Checks, Prober};
 use self::demand::Demand;
+use self::holdings::{ShardMaps, overdue_revocation};
 use self::instances::Instances;
-use self::locks::{LockQueues, ShardMaps};
 use self::policies::Policies;
 use self::registrar::Registrar;
 use self::reports::Reports;
@@ -61,7 +61,7 @@ struct Parts {
     checks: Checks,
     demand: Demand,
     shard_maps: ShardMaps,
-    lock_queues: LockQueues,
+    locks: Locks,
     writer: Writer,
 }
 
@@ -71,14 +71,17 @@ impl Discovery {
     pub fn new(coordinator: Coordinator) -> Discovery {
         let directory = Directory::new(coordinator.clone());
         let writer = Writer::new(coordinator.clone(), directory.clone());
+        let locks = Locks::new(coordinator.clone(), layout::ROOT, &|view, session| {
+            overdue_revocation(view, session, None)
+        });
         let parts = Parts {
-            registrar: Registrar::new(writer.clone()),
+            registrar: Registrar::new(writer.clone(), locks.clone()),
             instances: Instances::new(writer.clone()),
             policies: Policies::new(writer.clone()),
             reports: Reports::new(writer.clone()),
             checks: Checks::new(writer.clone()),
             shard_maps: ShardMaps::default(),
-            lock_queues: LockQueues::default(),
+            locks,
             writer,
             demand: Demand::new(coordinator, directory.clone()),
             directory,
@@ -130,17 +133,13 @@ impl Discovery {
         &self.parts.shard_maps
     }
 
-    fn lock_queues(&self) -> &LockQueues {
-        &self.parts.lock_queues
+    /// Returns the locks and leases on which registrations and shards build.
+    pub fn locks(&self) -> &Locks {
+        &self.parts.locks
     }
 
     fn writer(&self) -> &Writer {
         &self.parts.writer
-    }
-
-    /// Waits briefly until a new cluster has set its cluster version, which it does after its first election.
-    pub async fn wait_first_upgrade(&self) {
-        admission::wait_first_upgrade(self.coordinator()).await;
     }
 
     /// Keeps the directory up to date, until the future is dropped.

@@ -10,7 +10,6 @@ pub use quorate_core::registry::plan::{Expected, PolicyParts};
 use quorate_core::registry::{KeyOptions, PointsPerWeight, Policy, Service, ServiceName, plan};
 use quorate_core::ring::size::automatic_points_per_weight;
 
-use crate::admission::wait_first_upgrade;
 use crate::directory::feed::{ChangeFeed, Changed};
 use crate::writer::Writer;
 
@@ -31,7 +30,7 @@ impl Policies {
     /// Stores a service's policy atomically, with those of its `parts` that are given.
     ///
     /// # Errors
-    /// - `BadArguments` or `TooLarge` if a field is invalid, or needs a later cluster version.
+    /// - `BadArguments` or `TooLarge` if a field is invalid.
     /// - `BadVersion` if the stored policy is not the `expected` one.
     /// - `NoAuth` if the caller lacks permission.
     pub async fn set(
@@ -47,27 +46,17 @@ impl Policies {
         parts.validate()?;
         // The plan would not remove a part that this member has yet to learn of.
         directory.wait_fresh(Consistency::Linearizable).await?;
-        let has_routes = parts.routes.as_ref().is_some_and(|routes| !routes.is_empty());
-        if has_routes || parts.keys.is_some() {
-            wait_first_upgrade(&self.writer.coordinator).await;
-        }
-        let version = self.writer.cluster_version();
-        if has_routes && !version.supports_routes() {
-            return Err(Error::bad_arguments(
-                "routes require cluster version 3; run: quorate cluster upgrade",
-            ));
-        }
-        if version.supports_fixed_points() {
-            parts.keys =
-                parts.keys.map(|keys| with_fixed_points(keys, &directory.service(service)).unwrap_or(keys));
-        }
+        parts.keys =
+            parts.keys.map(|keys| with_fixed_points(keys, &directory.service(service)).unwrap_or(keys));
         let exists = |path: &str| directory.stat(path).is_some();
         let plan = || Ok(Some(plan::set_policy(service, policy, &parts, expected, exists)));
-        self.writer.commit(identities, None, plan).await.map_err(|error| match (error.kind, expected) {
-            (ErrorKind::NoNode, Expected::Version(_)) => mismatch(service, "has no policy"),
-            (ErrorKind::NodeExists, Expected::Absent) => mismatch(service, "already has a policy"),
-            (ErrorKind::NoNode | ErrorKind::NodeExists, _) => contended(service),
-            _ => error,
+        self.writer.committer().commit(identities, None, plan).await.map_err(|error| {
+            match (error.kind, expected) {
+                (ErrorKind::NoNode, Expected::Version(_)) => mismatch(service, "has no policy"),
+                (ErrorKind::NodeExists, Expected::Absent) => mismatch(service, "already has a policy"),
+                (ErrorKind::NoNode | ErrorKind::NodeExists, _) => contended(service),
+                _ => error,
+            }
         })
     }
 
@@ -85,7 +74,7 @@ impl Policies {
             let stat = self.writer.directory.stat(&service.policy_path());
             Ok(Some(plan::remove_policy(service, version, stat.is_some_and(|stat| stat.num_children > 0))))
         };
-        match self.writer.commit(identities, None, plan).await {
+        match self.writer.committer().commit(identities, None, plan).await {
             Err(error) if error.kind == ErrorKind::NoNode && version.is_none() => Ok(Zxid(0)),
             Err(error) if error.kind == ErrorKind::NoNode => Err(mismatch(service, "has no policy")),
             outcome => outcome,
@@ -103,9 +92,6 @@ impl Policies {
         let mut changes = ChangeFeed::default();
         loop {
             self.writer.coordinator.replica().ticker().next(POLL_INTERVAL).await;
-            if !self.writer.cluster_version().supports_fixed_points() {
-                continue;
-            }
             let (Changed::All(services) | Changed::Only(services)) = changes.poll(&self.writer.directory);
             for service in services {
                 let keys = with_fixed_points(service.key_options(), &service);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_coordination::Coordinator;
 use quorate_coordination::connection::{Connection, Opened};
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
@@ -16,10 +17,9 @@ use quorate_core::operations::request::Consistency;
 pub use quorate_core::registry::plan::Inheritance;
 use quorate_core::registry::plan::Register;
 use quorate_core::registry::{Entry, Instance, Mode, ServiceName, registration};
+use quorate_locks::Locks;
 use quorate_runtime::rate_limit::{Rate, RateLimiter};
 
-use crate::admission::{check_acceptable, check_supported, wait_first_upgrade};
-use crate::locks::LeaseSessions;
 use crate::resumption;
 pub use crate::resumption::Adjustments;
 use crate::writer::Writer;
@@ -50,7 +50,7 @@ pub enum Lifetime {
         /// The session's password.
         password: [u8; 16],
     },
-    /// The instance is tied to the session that has [claimed](crate::locks::claims) it. It continues an earlier
+    /// The instance is tied to the session that has [claimed](crate::holdings::claims) it. It continues an earlier
     /// registration of the same generation, if there was one.
     Claimed {
         /// The session's id.
@@ -74,22 +74,22 @@ pub struct Registered {
 #[derive(Debug)]
 pub struct Registrar {
     limiter: Arc<Mutex<RateLimiter<(ServiceName, String)>>>,
-    pub(crate) sessions: Arc<LeaseSessions>,
+    locks: Locks,
     writer: Writer,
 }
 
 impl Registrar {
-    pub(crate) fn new(writer: Writer) -> Registrar {
-        Registrar {
-            limiter: Arc::default(),
-            sessions: Arc::new(LeaseSessions::new(writer.coordinator.clone())),
-            writer,
-        }
+    pub(crate) fn new(writer: Writer, locks: Locks) -> Registrar {
+        Registrar { limiter: Arc::default(), locks, writer }
     }
 
-    /// Returns a registrar that commits through `writer`, as [`Lifetime::Claimed`] requires.
-    pub(crate) fn through(&self, writer: Writer) -> Registrar {
-        Registrar { limiter: self.limiter.clone(), sessions: self.sessions.clone(), writer }
+    /// Returns a registrar that commits through `coordinator`, as [`Lifetime::Claimed`] requires.
+    pub(crate) fn through(&self, coordinator: Coordinator) -> Registrar {
+        Registrar {
+            limiter: self.limiter.clone(),
+            locks: self.locks.clone(),
+            writer: self.writer.fenced(coordinator),
+        }
     }
 
     /// Rate-limits registrations per instance, to slow down an instance that is flapping.
@@ -149,10 +149,6 @@ impl Registrar {
         if self.needs_read_barrier(service, &instance, lifetime, request.as_ref()) {
             self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
         }
-        if instance.has_checks() || instance.has_extensions() {
-            wait_first_upgrade(&self.writer.coordinator).await;
-        }
-        check_supported(self.writer.cluster_version(), &instance)?;
         let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. } | Lifetime::Claimed { .. });
         let carries_over = resumes && authorized.is_ok();
         // Check for a removal or a conflict first, to avoid opening a session for a registration that would fail.
@@ -170,20 +166,21 @@ impl Registrar {
             Lifetime::Persistent | Lifetime::Claimed { .. } => None,
             Lifetime::Shared { session, password } => {
                 let connection;
-                (_permit, connection) = self.sessions.attach((session, password), &identities).await?;
+                (_permit, connection) =
+                    self.locks.sessions().attach((session, password), &identities).await?;
                 Some(connection)
             }
             Lifetime::Leased { ttl_ms, .. } => {
                 let (opened, session_guard) =
-                    self.sessions.open(ttl_ms, request.as_ref(), &identities).await?;
+                    self.locks.sessions().open(ttl_ms, request.as_ref(), &identities).await?;
                 if let Opened::Earlier((session, password)) = opened
-                    && self.sessions.earlier_write(session).is_some()
+                    && self.locks.sessions().earlier_write(session).is_some()
                 {
                     let resumed = self.resume(service, &instance, (session, password), &identities).await?;
                     return resumed.ok_or_else(|| removed(service, &instance.id));
                 }
                 guard = Some(session_guard);
-                Some(self.sessions.connect(opened, ttl_ms, &identities).await?)
+                Some(self.locks.sessions().connect(opened, ttl_ms, &identities).await?)
             }
         };
         if carries_over {
@@ -199,14 +196,7 @@ impl Registrar {
             }
             (_, None) => (None, None),
         };
-        let register = Register {
-            service,
-            instance: &instance,
-            session,
-            inheritance,
-            may_withhold: self.writer.cluster_version().withholds_starting_instances(),
-            recreates_own: false,
-        };
+        let register = Register { service, instance: &instance, session, inheritance, recreates_own: false };
         let zxid =
             self.register_with(register, marker, lease.as_mut(), request.as_ref(), &identities).await?;
         if let Some(guard) = guard {
@@ -226,20 +216,17 @@ impl Registrar {
         lifetime: Lifetime,
         request: Option<&RequestId>,
     ) -> bool {
-        let version = self.writer.cluster_version();
         if self.writer.directory.service(service).entry(&instance.id).is_some() {
             return true;
         }
         match lifetime {
             // An instance of Consul's API has no maintenance node to inherit. If this member lags and the instance
             // does exist, the create fails and is retried as a change.
-            Lifetime::Persistent => instance.alias().is_none() || !version.supports_tags_and_checks(),
+            Lifetime::Persistent => instance.alias().is_none(),
             // Opening the session is a write, after which this member has caught up. Only a rejection before that
             // write could rest on stale state.
             Lifetime::Leased { .. } => {
-                request.is_none()
-                    || check_supported(version, instance).is_err()
-                    || resumption::has_history(&self.writer, service, &instance.id)
+                request.is_none() || resumption::has_history(&self.writer, service, &instance.id)
             }
             Lifetime::Shared { .. } | Lifetime::Claimed { .. } => true,
         }
@@ -262,7 +249,7 @@ impl Registrar {
         coordinator
             .view()
             .with_state(|state| state.check_role_permissions(&path, Permissions::CREATE, identities))?;
-        let ttl_ms = self.sessions.renew((session, password), None).await?;
+        let ttl_ms = self.locks.sessions().renew((session, password)).await?;
         let current = self.writer.directory.service(service);
         let own = current
             .entry(&instance.id)
@@ -303,7 +290,8 @@ impl Registrar {
                 if is_update && instance.mode == Mode::Serving { Inheritance::Mode } else { inheritance };
             let request = Register { inheritance, ..request };
             if let Some(merged) = request.with_inherited_checks(existing.as_deref()) {
-                check_acceptable(&self.writer.coordinator, &merged)?;
+                registration::validate(&merged)?;
+                self.writer.coordinator.limits().check_targets.check(&merged)?;
             }
             let maintenance = directory.maintenance_marker(service, &instance.id);
             let plan = request
@@ -315,7 +303,7 @@ impl Registrar {
                 None => plan,
             }))
         };
-        self.writer.commit_once(identities, lease, request_id, plan).await
+        self.writer.committer().commit_once(identities, lease, request_id, plan).await
     }
 
     /// Returns the ancestors of an instance's node that this member does not have, as [`ServiceName::parents`] does.

@@ -105,9 +105,6 @@ impl Upkeep {
                 abandoned.partly_stale.insert(name.clone(), record.clone());
             }
         }
-        if !self.leader.view().cluster_version().marks_stale_sources() {
-            abandoned.partly_stale.clear();
-        }
         sources.retain(|source| !source.has_syncer);
         self.unattended.retain(|name, _| sources.iter().any(|source| source.name == *name));
         for source in &sources {
@@ -134,7 +131,7 @@ impl Upkeep {
     async fn mark_if_overdue(&mut self, Source { name, record, version, .. }: &Source) -> bool {
         let since = *self.unattended.entry(name.clone()).or_insert_with(Instant::now);
         let is_overdue = since.elapsed() >= Duration::from_millis(record.stale_after_ms);
-        if !is_overdue || !self.leader.view().cluster_version().marks_stale_sources() {
+        if !is_overdue {
             return false;
         }
         let data = Some(SourceRecord { is_stale: true, ..record.clone() }.encode().into());

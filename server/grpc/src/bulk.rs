@@ -5,7 +5,7 @@ use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::{self, Role};
 use quorate_core::cluster::version::NEWEST_VERSION;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::bulk::{self, BulkWrite};
 use quorate_core::operations::command::Operation;
@@ -43,10 +43,6 @@ impl BulkService {
         let (message, identities) = self.context.authorise(operation, request, Role::Admin).await?;
         let coordinator = &self.context.coordinator;
         coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
-        if coordinator.availability().awaits_first_upgrade() {
-            let detail = "the new cluster has not set its cluster version yet; try again";
-            return Err(to_status(Error::new(ErrorKind::Unavailable, detail)));
-        }
         coordinator.view().with_state(|state| state.authorize_bulk_write(&identities)).map_err(to_status)?;
         Ok((message, identities))
     }

@@ -3,7 +3,7 @@
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Guard, MultiOperation, Operation};
-use quorate_discovery::locks::{IfDeleted, Wait};
+use quorate_locks::{IfDeleted, Wait};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

@@ -1,15 +1,15 @@
-//! Translates between the API's leases and those of [`quorate_discovery::locks`], and reads the holder of a lock.
+//! Translates between the API's leases and those of [`quorate_locks`], and reads the holder of a lock.
 
 use bytes::Bytes;
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
-use quorate_core::operations::command::queue_number;
+use quorate_core::operations::contenders;
 use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
-use quorate_discovery::locks::{CallerSession, Granted, LeaseKey, NewLease};
 use quorate_discovery::registrar::Adjustments;
+use quorate_locks::{CallerSession, Granted, LeaseKey, NewLease};
 use quorate_proto::convert::bytes16;
 use quorate_proto::v1;
 use tonic::Status;
@@ -24,7 +24,7 @@ pub(super) fn new_lease<'a>(
     identities: &'a [Identity],
 ) -> Result<NewLease<'a>, Status> {
     let request = request.map(TryInto::try_into).transpose().map_err(to_status)?;
-    Ok(NewLease { discovery: &context.discovery, ttl_ms, request, identities })
+    Ok(NewLease { locks: context.discovery.locks(), ttl_ms, request, identities })
 }
 
 pub(super) fn to_wire(Granted { key: (session, password), path, token, ttl_ms }: Granted) -> v1::Lease {
@@ -47,7 +47,11 @@ pub(super) fn adjustments_from_wire(wire: v1::Adjustments) -> Adjustments {
 
 /// Renews a lease, and returns its TTL in milliseconds.
 pub(super) async fn extend(context: &ServiceContext, wire: Option<&v1::Lease>) -> Result<u32, Status> {
-    lease(context, wire, &[])?.extend(wire.map_or("", |lease| &lease.path)).await.map_err(to_status)
+    context
+        .discovery
+        .extend(lease(context, wire, &[])?, wire.map_or("", |lease| &lease.path))
+        .await
+        .map_err(to_status)
 }
 
 /// Ends a lease. Returns the zxid, or 0 if it had already ended.
@@ -61,7 +65,7 @@ pub(super) fn lease<'a>(
     wire: Option<&v1::Lease>,
     identities: &'a [Identity],
 ) -> Result<CallerSession<'a>, Status> {
-    Ok(CallerSession::new(&context.discovery, key(wire).map_err(to_status)?, identities))
+    Ok(CallerSession::new(context.discovery.locks(), key(wire).map_err(to_status)?, identities))
 }
 
 /// Extracts the session id and password from a lease.
@@ -84,9 +88,9 @@ pub async fn holder(
             .read(identities, &ReadRequest::list(path, ChildFields::NAME), Consistency::Linearizable)
             .await?;
         let children = children_or_empty(reply.result)?;
-        let queued = || children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
-        let Some((_, first)) = queued().min() else { return Ok((None, reply.zxid)) };
-        let path = format!("{}/{first}", path.trim_end_matches('/'));
+        let queue = contenders::in_order(&children, |child| &child.name);
+        let Some((_, first)) = queue.first() else { return Ok((None, reply.zxid)) };
+        let path = format!("{}/{}", path.trim_end_matches('/'), first.name);
         let get = ReadRequest::Get { path: path.clone(), watch: None };
         let node = coordinator.reads().read(identities, &get, Consistency::Session).await?;
         let (token, data) = match node.result.and_then(ReadResult::into_node) {
@@ -97,7 +101,7 @@ pub async fn holder(
             Err(error) if error.kind == ErrorKind::NoNode => continue,
             Err(error) => return Err(error),
         };
-        let waiting = u32::try_from(queued().count() - 1).unwrap_or(u32::MAX);
+        let waiting = u32::try_from(queue.len() - 1).unwrap_or(u32::MAX);
         return Ok((Some(v1::Holder { path, token, data, waiting }), reply.zxid));
     }
 }

@@ -2,7 +2,7 @@
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_discovery::locks::{IfDeleted, Wait};
+use quorate_locks::{IfDeleted, Wait};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -48,7 +48,11 @@ impl v1::locks_server::Locks for LocksService {
         request: Request<v1::ExtendRequest>,
     ) -> Result<Response<v1::ExtendResponse>, Status> {
         let wire = request.get_ref().lease.as_ref();
-        let extended = lease(&self.context, wire, &[])?.extend(wire.map_or("", |lease| &lease.path)).await;
+        let extended = self
+            .context
+            .discovery
+            .extend(lease(&self.context, wire, &[])?, wire.map_or("", |lease| &lease.path))
+            .await;
         // This call has one error for every loss, whereas `Registry.Heartbeat` reports a removal as such.
         let ttl_ms = extended.map_err(|error| match error.kind {
             ErrorKind::NoNode => to_status(Error { kind: ErrorKind::SessionExpired, ..error }),

@@ -19,9 +19,8 @@ use crate::reject::reject_plaintext;
 
 /// Capacity of the queue of connections waiting to be handed to the gRPC server.
 const GRPC_QUEUE_MAX: usize = 16;
-/// Members of release 0.1 call their peers over gRPC, and so do clients with a wrong port.
-const NOT_GRPC: &str = "this is a peer port: clients must use the client port, and a rolling upgrade from release \
-                        0.1 must go through 0.2";
+/// The response to a client with a wrong port.
+const NOT_GRPC: &str = "this is a peer port: clients must use the client port";
 
 /// Serves other members until the future is dropped.
 pub async fn serve(mut listener: Listener, switch: PeerSwitch) {

@@ -11,11 +11,11 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
 use quorate_discovery::checks::CheckResult;
-use quorate_discovery::locks::{CallerSession, Granted};
 use quorate_discovery::policies::{Expected, PolicyParts};
 use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
 use quorate_discovery::{Directory, Discovery};
+use quorate_locks::{CallerSession, Granted};
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::registry::{health, mode};
 use quorate_proto::v1;
@@ -330,16 +330,9 @@ impl v1::registry_server::Registry for RegistryService {
         _: Request<v1::GetFeaturesRequest>,
     ) -> Result<Response<v1::GetFeaturesResponse>, Status> {
         let discovery = &self.context.discovery;
-        let supports_tags_and_checks =
-            || discovery.coordinator().view().cluster_version().supports_tags_and_checks();
-        if !supports_tags_and_checks() {
-            // This member may not have applied the upgrade yet.
-            discovery.directory().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
-            discovery.wait_first_upgrade().await;
-        }
         let restore_grace_ms =
             discovery.directory().restore_grace().map_or(0, |grace| grace.left.as_millis() as u32);
-        Ok(Response::new(v1::GetFeaturesResponse { extended: supports_tags_and_checks(), restore_grace_ms }))
+        Ok(Response::new(v1::GetFeaturesResponse { extended: true, restore_grace_ms }))
     }
 
     async fn report_demand(
@@ -492,8 +485,14 @@ impl LeaseRenewer {
         let (sender, renewals) = watch::channel(Ok(Zxid(first.zxid)));
         let task = TaskGuard::spawn("lease renewal", async move {
             let end = loop {
-                sleep_until(discovery.renewal_time(pause)).await;
-                match renew(CallerSession::new(&discovery, (session, password), &[]), &path).await {
+                sleep_until(discovery.locks().renewal_time(pause)).await;
+                match renew(
+                    &discovery,
+                    CallerSession::new(discovery.locks(), (session, password), &[]),
+                    &path,
+                )
+                .await
+                {
                     Ok(()) => drop(sender.send_replace(Ok(discovery.coordinator().view().last_zxid()))),
                     Err(error) => break error,
                 }
@@ -514,9 +513,13 @@ impl LeaseRenewer {
     }
 }
 
-async fn renew(lease: CallerSession<'_>, path: &str) -> Result<(), Error> {
+async fn renew(
+    discovery: &quorate_discovery::Discovery,
+    lease: CallerSession<'_>,
+    path: &str,
+) -> Result<(), Error> {
     loop {
-        match lease.extend(path).await {
+        match discovery.extend(lease, path).await {
             Ok(_) => return Ok(()),
             // Keep retrying, typically until a leader is elected. Sessions do not expire while there is no
             // leader, so the lease survives the wait.

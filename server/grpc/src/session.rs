@@ -23,8 +23,9 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::ReadRequest;
-use quorate_discovery::locks::claims::Claims;
+use quorate_discovery::holdings::claims::Registrations;
 use quorate_frontends::requests::ResponseCounters;
+use quorate_locks::claims::Claims;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16};
 use quorate_proto::v1;
@@ -123,8 +124,15 @@ impl v1::session_server::Session for SessionService {
         };
         let is_read_only = connection.read_only.is_some();
         let takes_claims = connect_request.with_claims && !is_read_only;
-        let (claims, notices) =
-            takes_claims.then(|| Claims::new(&self.context.discovery, &connection)).unzip();
+        let (claims, notices) = takes_claims
+            .then(|| {
+                Claims::new(
+                    self.context.discovery.locks(),
+                    Registrations::new(&self.context.discovery),
+                    &connection,
+                )
+            })
+            .unzip();
         let identities = Arc::new(Mutex::new(identities));
         let backlog = connection.outbox.backlog().clone();
         let (receipts, received) =
@@ -179,7 +187,7 @@ struct Reader {
     acknowledged: u64,
     inbox: InboxSender,
     closer: Outbox,
-    claims: Option<Claims>,
+    claims: Option<Claims<Registrations>>,
     receipts: Option<watch::Sender<Arrival>>,
     request_bytes_since_receipt: usize,
     is_read_only: bool,

@@ -8,7 +8,7 @@ use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::shards::planner::REVOCATION_TIMEOUT;
 use quorate_core::registry::shards::{SHARDS_MAX, ShardPlacement, check_count};
-use quorate_discovery::locks::{Renewal, RouteWatch, ShardGrant, ShardReport};
+use quorate_discovery::holdings::{Renewal, RouteWatch, ShardGrant, ShardReport};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -33,7 +33,7 @@ impl v1::shards_server::Shards for ShardsService {
             known_digest: message.known_digest,
             wait: Duration::from_millis(message.wait_ms.into()),
         };
-        let holdings = lease.renew(&renewal).await.map_err(to_status)?;
+        let holdings = self.context.discovery.renew(lease, &renewal).await.map_err(to_status)?;
         Ok(Response::new(v1::RenewResponse {
             valid_ms: holdings.validity.as_millis() as u32,
             registered: holdings.is_registered,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{FutureExt, StreamExt};
 use prost::Message;
+use quorate_config::{Config, Settings};
 use quorate_consensus::bootstrap::cluster_id;
 use quorate_consensus::bootstrap::{BootstrapError, Bootstrapped, Hello, bootstrap_or_join};
 use quorate_consensus::peers::handshake::{self, Greeting};
@@ -19,7 +20,6 @@ use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::threads::Threads;
-use quorate_server::config::{Config, Settings};
 use quorate_server::member::{self, Member, Platform};
 use quorate_storage::files::Files;
 use quorate_testing::MemoryFiles;
@@ -208,12 +208,8 @@ async fn a_new_cluster_reaches_the_latest_version_while_an_initial_member_is_dow
         Member::start(config, platform, bootstrapped, storage, metrics).await
     });
     let members = try_join_all(starting).await.expect("two members start");
-    let (coordinator, mut applied) = (&members[0].backend.coordinator, members[0].local.progress());
-    while coordinator.availability().awaits_first_upgrade() {
-        tokio::time::timeout(WAIT_TIMEOUT, applied.changed())
-            .await
-            .expect("the cluster is upgraded")
-            .expect("the member runs");
-    }
+    let upgraded = members[0].replica.until_minimum_version();
+    tokio::time::timeout(WAIT_TIMEOUT, upgraded).await.expect("the cluster is upgraded");
+    let coordinator = &members[0].backend.coordinator;
     assert_eq!(coordinator.view().cluster_version(), NEWEST_VERSION);
 }

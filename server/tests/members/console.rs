@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_ca::{CertificateAuthority, Owner, Pair};
+use quorate_config::Settings;
 use quorate_core::registry::instance::WEIGHT_MAX;
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
@@ -15,7 +16,6 @@ use quorate_proto::v1::{
     Acl, AclEntry, AcquireRequest, Create, CreateMode, CreateRequest, Instance, MultiOperation, MultiRequest,
     RegisterRequest, multi_operation,
 };
-use quorate_server::config::Settings;
 use quorate_transport::security::{AdminAccess, TlsMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::Settings;
 use quorate_consensus::startup::Disk;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
@@ -13,7 +14,6 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
-use quorate_server::config::Settings;
 use quorate_server::member::{Member, Platform, bootstrap, open};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::listener::Listener;

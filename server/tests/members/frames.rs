@@ -110,10 +110,10 @@ async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn a_peer_that_speaks_only_grpc_is_rejected_with_the_upgrade_path() {
+async fn a_peer_that_speaks_only_grpc_is_rejected_as_no_peer_port() {
     let (address, _, _listener) = open("127.0.0.1:0", PeerProtocol::Grpc).await;
     let error = call(&FrameTransport::default(), &address, "one").await.expect_err("the peer has no frames");
-    assert!(error.to_string().contains("must go through 0.2"), "{error}");
+    assert!(error.to_string().contains("it is not a peer port"), "{error}");
 }
 
 #[tokio::test]

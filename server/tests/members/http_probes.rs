@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_server::config::Settings;
+use quorate_config::Settings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

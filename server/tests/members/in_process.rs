@@ -1,7 +1,7 @@
 //! A member on the test's own runtime, which is configured through [`Settings`] instead of flags.
 
+use quorate_config::Settings;
 use quorate_runtime::environment::Environment;
-use quorate_server::config::Settings;
 use quorate_server::server::serve;
 use tempfile::TempDir;
 use tokio::sync::oneshot;

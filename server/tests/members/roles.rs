@@ -2,12 +2,12 @@
 //! permissions of each call.
 
 use quorate_ca::{CertificateAuthority, Owner, Pair};
+use quorate_config::Settings;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
     self, Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
 };
-use quorate_server::config::Settings;
 use quorate_transport::security::{AdminAccess, TlsMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

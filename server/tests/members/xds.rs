@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use prost::Message;
+use quorate_config::Settings;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::{
@@ -18,7 +19,6 @@ use quorate_proto::xds::{
     ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
     DiscoveryResponse, Node, RouteConfiguration, RpcStatus,
 };
-use quorate_server::config::Settings;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_config::{Config, Settings};
 use quorate_consensus::snapshots::recover::survivor;
 use quorate_consensus::snapshots::restore::{Target, restore};
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_core::state::State;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
-use quorate_server::config::{Config, Settings};
 use quorate_storage::checkpoint::{Checkpointer, WorkMode};
 use quorate_storage::files::{DiskFiles, File, Files, create_durable_directory};
 use quorate_storage::log_store::{LogOptions, LogStore, OpenMode, WriterMode};

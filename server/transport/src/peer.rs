@@ -33,8 +33,7 @@ pub enum PeerError {
     Rejected(Rejection),
     /// The address responds with another protocol. This error is never sent to a peer.
     #[error(
-        "the address does not serve the peer protocol: it is not a peer port, it requires TLS (peer_tls), or \
-         its member runs release 0.1, from which a rolling upgrade must go through 0.2"
+        "the address does not serve the peer protocol: it is not a peer port, or it requires TLS (peer_tls)"
     )]
     Incompatible,
 }

@@ -1,14 +1,12 @@
 //! The reasons why a peer rejects a request.
 //!
-//! On the wire a rejection is plain text, and releases 0.1.0 and 0.2.0 recognize some kinds by their prefix. The text
+//! On the wire a rejection is plain text, whose prefix gives its kind. The text
 //! is parsed once, on receipt, so all other code matches on [`Rejection`]. The prefixes must never change.
 
 use serde::{Deserialize, Serialize};
 
 /// The wire prefix of [`Rejection::Malformed`].
 pub const MALFORMED: &str = "malformed peer message";
-/// The wire prefix of [`Rejection::ReleaseTooOld`].
-const RELEASE_TOO_OLD: &str = "this cluster needs release";
 /// The wire prefix of [`Rejection::DiskFull`].
 const DISK_FULL: &str = "disk";
 
@@ -20,10 +18,6 @@ pub enum Rejection {
     /// its release.
     #[error("{MALFORMED}: {0}")]
     Malformed(String),
-    /// The sender runs a release that is too old for the cluster version, which determines the features that
-    /// all members must support. The text starts with the number of the required release.
-    #[error("{RELEASE_TOO_OLD} {0}")]
-    ReleaseTooOld(String),
     /// The leader's disk is almost full, so it accepts no proposals.
     #[error("{DISK_FULL}: {0}")]
     DiskFull(String),
@@ -39,7 +33,6 @@ impl From<String> for Rejection {
         };
         let known = after(MALFORMED, ": ")
             .map(Rejection::Malformed)
-            .or_else(|| after(RELEASE_TOO_OLD, " ").map(Rejection::ReleaseTooOld))
             .or_else(|| after(DISK_FULL, ": ").map(Rejection::DiskFull));
         known.unwrap_or(Rejection::Other(text))
     }
@@ -60,7 +53,6 @@ mod tests {
     fn rejections_have_the_wire_format_of_released_versions() {
         for (text, rejection) in [
             ("malformed peer message: bad enum", Rejection::Malformed("bad enum".into())),
-            ("this cluster needs release 0.2.0: upgrade", Rejection::ReleaseTooOld("0.2.0: upgrade".into())),
             ("disk: no free space", Rejection::DiskFull("no free space".into())),
             ("disk quota exceeded", Rejection::Other("disk quota exceeded".into())),
             ("", Rejection::Other(String::new())),

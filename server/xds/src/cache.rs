@@ -438,7 +438,6 @@ impl ClientCache {
             false => (service.policy(), service.routes().to_vec()),
         };
         let client = self.client.clone();
-        let cluster_version = self.directory.cluster_version();
         let view = ServiceView {
             service,
             entries,
@@ -446,7 +445,6 @@ impl ClientCache {
             routes,
             is_denied,
             client,
-            cluster_version,
             registry_version: self.directory.registry_version(),
         };
         let resources = if is_complete && !is_policy_hidden && !is_denied {
@@ -477,7 +475,6 @@ mod tests {
                 policy,
                 routes: Vec::new(),
                 is_denied: false,
-                cluster_version: Default::default(),
                 registry_version: Zxid(0),
                 client,
             })
@@ -505,7 +502,6 @@ mod tests {
             policy: Policy { balancing: Balancing::RingHash, ..Policy::default() },
             routes: Vec::new(),
             is_denied: false,
-            cluster_version: Default::default(),
             registry_version: Zxid(0),
             client: ClientInfo { limitations: libraries::limitations(&node), ..ClientInfo::default() },
         });

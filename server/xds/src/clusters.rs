@@ -10,7 +10,7 @@ use quorate_proto::xds;
 
 use super::endpoints::ring;
 use super::libraries::Limitation;
-use super::names::{AssignmentName, Settings, aggregated};
+use super::names::{AssignmentName, Settings};
 use super::protocols::{HTTP_OPTIONS, HttpVersion};
 use super::resources::{ServiceView, ads_source, any, duration};
 use super::security;
@@ -45,12 +45,6 @@ pub fn cluster(view: &ServiceView, name: &str, subset: Subset<'_>) -> xds::Clust
     match view.client.is_envoy {
         true => configure_envoy(&mut cluster, view, subset),
         false => configure_grpc(&mut cluster, view, subset),
-    }
-    if let Some(clusters) = aggregated(name) {
-        let parts = xds::AggregateCluster { clusters: clusters.into() };
-        let typed_config = Some(any("envoy.extensions.clusters.aggregate.v3.ClusterConfig", &parts));
-        let cluster_type = Some(xds::Extension { name: "envoy.clusters.aggregate".into(), typed_config });
-        return xds::Cluster { cluster_type, r#type: 0, eds_cluster_config: None, ..cluster };
     }
     security::configure(&mut cluster, view, subset.transport);
     cluster

@@ -54,10 +54,10 @@ impl ClusterName {
             None => (name, None),
         };
         let (service, suffix) = service.split_at(service.find('+').unwrap_or(service.len()));
-        // The longer names are those of twins, or in the routes of a client that comes from a member of release 0.6.0.
+        // The longer names are those of twins.
         let part = match suffix {
-            "" | "+plaintext" | "+plaintext+tls" | "+plaintext-fallback" => Part::Main,
-            "+tls" | "+tls+plaintext" | "+tls-fallback" => Part::Tls,
+            "" | "+plaintext-fallback" => Part::Main,
+            "+tls" | "+tls-fallback" => Part::Tls,
             _ => Part::Standby(suffix.strip_prefix("+standby-")?.parse().ok()?),
         };
         Some(ClusterName { service: service.parse().ok()?, release, part })
@@ -153,9 +153,7 @@ impl AssignmentName {
                 settings: Settings::parse(settings)?,
             })
         });
-        // Only gRPC's clusters have a part in their name, and release 0.6.0 left `plain` out.
-        let transport = if head.contains('+') { Transport::Plaintext } else { Transport::Any };
-        let settings = Settings { transport, ..Settings::default() };
+        let settings = Settings { transport: Transport::Any, ..Settings::default() };
         parsed.unwrap_or_else(|| AssignmentName { cluster: name.into(), settings })
     }
 }
@@ -175,17 +173,8 @@ pub fn service_of(name: &str) -> Option<ServiceName> {
     Some(ClusterName::parse(&AssignmentName::parse(name).cluster)?.service)
 }
 
-/// Returns the parts of a cluster that release 0.6.0 sent as an aggregate. No route uses one any more, but a client
-/// that comes from such a member still requests it, and gRPC's C core crashes if a cluster changes its type.
-pub fn aggregated(cluster: &str) -> Option<[String; 2]> {
-    let (head, release) = split_release(cluster);
-    let (first, second) = head.rsplit_once('+')?;
-    let (service, _) = first.split_once('+')?;
-    Some([format!("{first}{release}"), format!("{service}+{second}-fallback{release}")])
-}
-
 /// Returns the other of two names for the same instances, between which a client's calls
-/// [alternate](super::resizing). Members of release 0.7.0 serve both too, so a client can move to one at any time.
+/// [alternate](super::resizing).
 pub fn twin(cluster: &str) -> String {
     let (head, release) = split_release(cluster);
     let (service, part) = head.split_once('+').unwrap_or((head, ""));

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use prost::Message;
 use prost_types::Any;
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::id::Zxid;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER, GRPC_SPLIT};
@@ -125,8 +124,6 @@ pub struct ServiceView {
     pub is_denied: bool,
     /// The client's properties.
     pub client: ClientInfo,
-    /// The cluster version.
-    pub cluster_version: ClusterVersion,
     /// The zxid of the last change to any service.
     pub registry_version: Zxid,
 }
@@ -254,7 +251,7 @@ impl ServiceView {
         }
         let applies = |cause: &Cause| match cause {
             Cause::GrpcRingCap => !self.client.is_envoy,
-            Cause::OlderReleases | Cause::FullRing => false,
+            Cause::FullRing => false,
             _ => true,
         };
         let shared = self.service.ownership_warnings().iter().filter(|(cause, _)| applies(cause));

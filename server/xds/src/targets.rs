@@ -11,7 +11,6 @@ use quorate_core::registry::selection::{Pool, Selection, key_ranges};
 use super::libraries::Limitation;
 use super::names::Part;
 use super::resources::{ServiceView, is_mixed};
-use super::subset::release_tiers;
 
 /// The names of clusters, with their weights.
 pub type Targets = Vec<(String, u32)>;
@@ -58,10 +57,7 @@ fn part(view: &ServiceView, pool: &Pool<'_>) -> Part {
     if view.client.is_envoy || !pool.entries.iter().all(uses_tls) {
         return Part::Main;
     }
-    // During an upgrade, a client that changes members must keep its cluster.
-    let keeps_name = !view.cluster_version.names_tls_clusters()
-        && release_tiers(view, pool.version.as_deref()).iter().flatten().all(uses_tls);
-    if keeps_name { Part::Main } else { Part::Tls }
+    Part::Tls
 }
 
 /// Divides the requests to each pool between its TLS and plaintext clusters, so that every instance keeps its share.

@@ -96,14 +96,6 @@ impl ZooKeeperFrontend {
             );
         }
         let Some(name) = step.name else { return Ok((step.token, Vec::new())) };
-        // Members of release 0.2.0 ignore a `sasl` line in a role, so they would apply this client's writes
-        // differently.
-        let version = self.coordinator.view().cluster_version();
-        if version.supports_roles() && !version.supports_sasl() {
-            return Err(
-                "the current cluster version does not support SASL; run: quorate cluster upgrade".into()
-            );
-        }
         if name.len() > ID_BYTES_MAX {
             return Err(format!("the SASL user name has more than {ID_BYTES_MAX} bytes"));
         }

@@ -50,8 +50,6 @@ pub struct Register<'a> {
     pub session: Option<SessionId>,
     /// What the instance keeps of an existing registration.
     pub inheritance: Inheritance,
-    /// Whether the cluster version withholds starting instances.
-    pub may_withhold: bool,
     /// Whether a session that repeats its registration gets a new node, which a handle to the earlier registration
     /// cannot remove. Otherwise the node is updated.
     pub recreates_own: bool,
@@ -93,9 +91,7 @@ impl Register<'_> {
         let mut record = self.with_inherited_checks(existing).unwrap_or_else(|| self.instance.clone());
         let existing = existing.map(|entry| &entry.instance);
         record.init_health(existing);
-        if self.may_withhold {
-            record.withhold_until_passing();
-        }
+        record.withhold_until_passing();
         self.inheritance.pass_on_mode(&mut record, existing, maintenance);
         record
     }

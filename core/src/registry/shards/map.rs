@@ -135,7 +135,7 @@ impl ShardMap {
             && self.proposed(shard).is_none_or(|entry| entry.instance.id != id)
     }
 
-    /// Returns the placement in effect. An instance of release 0.5.0 knows only the ring, and keeps what the ring
+    /// Returns the placement in effect. An instance that asks for the ring keeps what the ring
     /// gives it, so all must ask for even placement.
     pub fn placement(&self) -> ShardPlacement {
         let is_unanimous = self.participants().values().all(|asked| *asked == ShardPlacement::Even);

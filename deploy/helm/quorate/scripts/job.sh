@@ -80,7 +80,6 @@ can_stop() {
   case $? in
     0) return ;;
     3) [[ ${state[$1]} != ready ]] && return ;; # not a member
-    2) ;;                                       # release 0.3 lacks the command
     *) ((REPLICAS < 3)) || return ;;            # such a cluster cannot restart without an outage
   esac
   for other in "${pods[@]}"; do

@@ -36,7 +36,7 @@ use quorate_coordination::Coordinator;
 use quorate_core::health::Evaluation;
 use quorate_core::id::MemberId;
 use quorate_core::text::escape;
-use quorate_discovery::{Directory, Links, locks, sources};
+use quorate_discovery::{Directory, Links, holdings, sources};
 use quorate_proto::convert::health::evaluate;
 use quorate_proto::v1;
 use quorate_runtime::opaque::Opaque;
@@ -196,7 +196,7 @@ impl Monitor {
         let coordinator = &self.coordinator;
         let scan = || coordinator.view().with_state(|state| state.paths_with_shared_subjects(NAMED_MAX));
         response.shared_identity_paths = coordinator.reads().run_long_read(scan).await;
-        let scan = || locks::crash_loops(directory).take(NAMED_MAX).collect();
+        let scan = || holdings::crash_loops(directory).take(NAMED_MAX).collect();
         response.crash_loops = coordinator.reads().run_long_read(scan).await;
         evaluate(response);
     }

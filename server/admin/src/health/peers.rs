@@ -13,13 +13,11 @@ use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::{MemberHealth, StatusResponse};
 use quorate_runtime::backoff::Backoff;
 use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 
 use super::Monitor;
 use super::status::from_partial;
 
-/// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
-/// but does not echo them, which also counts as success.
+/// Sends `size` bytes to a member and waits for it to echo them.
 ///
 /// # Errors
 /// The exchange did not complete within `timeout`.
@@ -30,14 +28,11 @@ pub(crate) async fn echo(
     timeout: Duration,
 ) -> Result<(), PeerError> {
     let request = PeerRequest::Echo(vec![0; size].into());
-    match within(timeout, replica.peers().call(member.0, &request, timeout)).await {
-        Err(error) if !is_unsupported(&error) => Err(error),
-        _ => Ok(()),
-    }
+    within(timeout, replica.peers().call(member.0, &request, timeout)).await.map(drop)
 }
 
 impl Monitor {
-    /// Requests a member's report. It is partial if the member runs a release before 0.3.0 or is still starting.
+    /// Requests a member's report. It is partial if the member is still starting.
     ///
     /// # Errors
     /// The member did not respond within `timeout`, or its response is invalid.
@@ -50,14 +45,7 @@ impl Monitor {
         let replica = self.coordinator.replica();
         let request = ReportRequest { probe, membership_index: replica.committed_members().1 };
         let request = PeerRequest::Report(request.encode_to_vec().into());
-        let response = within(timeout, async {
-            match replica.peers().call(member.0, &request, timeout).await {
-                Err(error) if is_unsupported(&error) => {
-                    replica.peers().call(member.0, &PeerRequest::Status, timeout).await
-                }
-                response => response,
-            }
-        });
+        let response = within(timeout, replica.peers().call(member.0, &request, timeout));
         let (status, is_partial) = match response.await? {
             PeerResponse::Report(bytes) => (decode::<StatusResponse>(bytes)?, false),
             PeerResponse::Status(status) => (from_partial(*status), true),
@@ -105,10 +93,6 @@ async fn within(
     request: impl Future<Output = Result<PeerResponse, PeerError>>,
 ) -> Result<PeerResponse, PeerError> {
     tokio::time::timeout(timeout, request).await.unwrap_or(Err(PeerError::Timeout(timeout)))
-}
-
-fn is_unsupported(error: &PeerError) -> bool {
-    matches!(error, PeerError::Rejected(Rejection::Malformed(_)))
 }
 
 fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, PeerError> {

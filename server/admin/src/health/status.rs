@@ -152,10 +152,8 @@ impl Monitor {
         security_settings
             .push(format!("jwt_issuers_file = {}", self.coordinator.authorizer().issuers().rules()));
         // A revoked client would get in through the member that lacks the newest list.
-        if self.coordinator.view().with_state(|state| state.cluster_version().compares_revocations()) {
-            let revoked = certificates.and_then(|own| own.active().revoked_checksum.clone());
-            security_settings.extend(revoked.map(|checksum| format!("tls_crl = {checksum}")));
-        }
+        let revoked = certificates.and_then(|own| own.active().revoked_checksum.clone());
+        security_settings.extend(revoked.map(|checksum| format!("tls_crl = {checksum}")));
         v1::Diagnostics {
             stale_reason: match self.coordinator.availability().serving() {
                 Serving::Stale(reason) => reason.to_string(),

@@ -147,6 +147,17 @@ pub enum BootstrapError {
         /// The peer address of its voter.
         address: String,
     },
+    /// A peer does not support the oldest cluster version at which this member serves.
+    #[error(
+        "member {peer} runs release {release}, but a rolling upgrade to this release starts from 0.9.1. Upgrade all \
+         members to 0.9.1 first, or stop all members and upgrade them together"
+    )]
+    PeerTooOld {
+        /// The peer's id.
+        peer: u64,
+        /// The peer's release.
+        release: String,
+    },
     /// The initial members disagree about the cluster's name or initial membership.
     #[error(
         "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"

@@ -21,7 +21,6 @@ use quorate_runtime::backoff::Backoff;
 use quorate_storage::bootstrap_file::IncarnationId;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerSwitch, PeerTransport, StreamKind};
-use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use super::BootstrapError;
@@ -303,14 +302,7 @@ impl Bootstrap {
         self.handshakes.lock().insert(peer, response);
         let hello =
             PeerRequest::Hello { incarnation_id: self.incarnation_id, is_initial_member: !self.joins() };
-        let response = match self.transport.call(address, encode(&envelope, &hello), self.timeout()).await {
-            // A peer of release 0.3 that has restarted since the handshake takes this member for release 0.1.
-            // Report it as unreachable, so that the caller retries.
-            Err(PeerError::Rejected(reason @ Rejection::ReleaseTooOld(_))) => {
-                return Err(PeerError::Unreachable(reason.to_string()));
-            }
-            response => response?,
-        };
+        let response = self.transport.call(address, encode(&envelope, &hello), self.timeout()).await?;
         match decode::<PeerResponse>(&response)?.1 {
             PeerResponse::Hello(hello) => Ok(hello),
             other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),

@@ -10,8 +10,6 @@ use openraft::errors::Fatal;
 use openraft::raft::TransferLeaderRequest;
 use quorate_core::id::MemberId;
 use quorate_storage::types::{CommittedLeaderId, LogId, TypeConfig};
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
@@ -145,12 +143,8 @@ impl Driver {
             }
         };
         let limit = 2 * self.peers.timing.with(voter).stall();
-        match self.peers.call(voter, &PeerRequest::Bandwidth(rate), limit).await {
-            Ok(PeerResponse::Confirmed(has_passed)) => has_passed,
-            // Releases up to 0.4.0 do not know the test, so their response to heartbeats must suffice.
-            Err(PeerError::Rejected(Rejection::Malformed(_))) => test == Test::Reach,
-            Ok(_) | Err(_) => false,
-        }
+        let response = self.peers.call(voter, &PeerRequest::Bandwidth(rate), limit).await;
+        matches!(response, Ok(PeerResponse::Confirmed(true)))
     }
 
     async fn request_pre_vote(&self, MemberId(voter): MemberId, request: PreVote) -> Option<PreVoteResponse> {

@@ -22,8 +22,8 @@ const BANDWIDTH_MIN: u64 = 128 << 10;
 /// The rate in a [`PeerRequest::Bandwidth`] that only asks whether large messages arrive.
 pub(crate) const ANY_RATE: u64 = 0;
 
-/// Returns whether a message of `bytes` reaches a peer. A rejection also counts as delivered, because older releases
-/// read the whole request before they reject it.
+/// Returns whether a message of `bytes` reaches a peer. A rejection also counts as delivered, because a peer
+/// reads the whole request before it rejects it.
 pub(super) async fn delivers(peers: &Peers, peer: MemberId, bytes: usize) -> bool {
     let request = PeerRequest::Echo(vec![0; bytes].into());
     let response = peers.call(peer.0, &request, peers.timing.with(peer.0).stall()).await;

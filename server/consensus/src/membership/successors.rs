@@ -17,7 +17,7 @@ use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::{NO_MEMBER, Peers};
 use crate::raft::Node;
 
-/// The extension of a member's status: whether it could take over. Since release 0.6.0, a flag follows that says
+/// The extension of a member's status: whether it could take over. A flag follows that says
 /// whether it avoids the leadership.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fitness {
@@ -36,24 +36,23 @@ pub(crate) struct Successor {
     pub avoids_leadership: bool,
     last_index: u64,
     delay: Duration,
-    /// `None` for release 0.4.0 and earlier, which count as fit.
-    fitness: Option<Fitness>,
+    fitness: Fitness,
 }
 
 impl Successor {
     /// Asks another member about itself. Returns `None` if it does not respond.
     pub async fn query(peers: &Peers, member: u64) -> Option<Successor> {
         let timeouts = peers.timing.of_peer(member);
-        match peers.call_extended(member, &PeerRequest::Status, timeouts.request()).await {
-            Ok((PeerResponse::Status(status), extension)) => Some(Successor {
-                member,
-                avoids_leadership: matches!(extension.read::<(Fitness, bool)>(), Some((_, true))),
-                last_index: status.last_log_index,
-                delay: timeouts.append(),
-                fitness: extension.read(),
-            }),
-            Ok(_) | Err(_) => None,
-        }
+        let response = peers.call_extended(member, &PeerRequest::Status, timeouts.request()).await;
+        let Ok((PeerResponse::Status(status), extension)) = response else { return None };
+        let (fitness, avoids_leadership) = extension.read()?;
+        Some(Successor {
+            member,
+            avoids_leadership,
+            last_index: status.last_log_index,
+            delay: timeouts.append(),
+            fitness,
+        })
     }
 
     /// Returns whether it should take over from a `leader` that avoids the leadership.
@@ -65,16 +64,14 @@ impl Successor {
     }
 
     pub fn capacity(&self) -> Capacity {
-        self.fitness.as_ref().map_or(Capacity::Sufficient, |fitness| fitness.capacity)
+        self.fitness.capacity
     }
 
     /// Returns whether it may lead, and reaches a quorum of `voters`. It reaches `caller`, to which it has responded.
     pub fn can_lead(&self, voters: &Voters, caller: Option<u64>) -> bool {
-        self.fitness.as_ref().is_none_or(|fitness| {
-            let reaches =
-                |voter| voter == self.member || Some(voter) == caller || fitness.reaches.contains(&voter);
-            fitness.may_lead && voters.has_quorum(reaches)
-        })
+        let reaches =
+            |voter| voter == self.member || Some(voter) == caller || self.fitness.reaches.contains(&voter);
+        self.fitness.may_lead && voters.has_quorum(reaches)
     }
 }
 
@@ -140,7 +137,7 @@ impl Membership {
                 avoids_leadership: self.elector.read(Machine::avoids_leadership),
                 last_index: self.node.last_index(),
                 delay: self.peers.timing.expected_sync(),
-                fitness: Some(self.fitness()),
+                fitness: self.fitness(),
             });
         }
         Successor::query(&self.peers, member).await

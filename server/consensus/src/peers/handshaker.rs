@@ -1,12 +1,13 @@
 //! Sends and handles handshakes, and records their results in the peer table.
 //!
 //! A starting member sends every other member a handshake with its cluster id, its addresses, and the boot
-//! counter (number of starts) stored on its disk. There are four outcomes:
+//! counter (number of starts) stored on its disk. There are five outcomes:
 //!
 //! - The peer knows of a later boot. The member's disk was rolled back to an older copy, so the member stops.
 //! - The peer was restored from a backup of this cluster, and now forms a new one. If such peers outnumber
 //!   the running ones of its own cluster, the member fails to start, and the operator must choose one cluster.
 //! - The peer belongs to another cluster. The two exchange no messages, and both cluster ids are logged.
+//! - The peer runs a release that cannot follow the upgrade which this member needs, so the member stops.
 //! - Otherwise, the two may exchange Raft messages.
 //!
 //! Handshakes are repeated, and supply the measurements of [`crate::leadership::timing`].
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
+use quorate_core::cluster::version::MINIMUM_VERSION;
 use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::ticker::Ticker;
@@ -152,6 +154,10 @@ impl Handshaker {
                     "handshake ignored: the address belongs to a different member, or the member is still starting"
                 );
                 continue;
+            }
+            // After the upgrade, it is the old peer that stops, when it receives the upgrade's entry.
+            if theirs.rules_newest < MINIMUM_VERSION.0 && own.rules < MINIMUM_VERSION.0 {
+                return Err(BootstrapError::PeerTooOld { peer: member, release: theirs.release });
             }
             // A late response does not show when the peer read its clock.
             if let Some(wall_ms) = theirs.wall_clock_ms

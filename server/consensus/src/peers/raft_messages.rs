@@ -4,9 +4,6 @@ use openraft::raft::{AppendError, AppendResult, ConflictHint, StreamAppendError,
 use quorate_storage::types::{LogId, TypeConfig, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::messages::Extension;
-use crate::leadership::machine::LeaderStatus;
-
 /// Raft's RequestVote or PreVote.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct VoteRequest {
@@ -14,7 +11,7 @@ pub struct VoteRequest {
     pub vote: Vote,
     /// The end of the candidate's log.
     pub last_log_id: Option<LogId>,
-    /// Whether the leader has chosen the candidate. Releases before 0.4.0 then ignore the leader's lease.
+    /// Whether the leader has chosen the candidate.
     pub leadership_transfer: bool,
 }
 
@@ -65,14 +62,6 @@ impl AppendResponse {
     }
 }
 
-/// Reads the extension of a heartbeat. Release 0.5.0 sends only the first two fields.
-pub(crate) fn leader_status(extension: &Extension) -> LeaderStatus {
-    extension.read().unwrap_or_else(|| {
-        let (is_stalled, reason) = extension.read().unwrap_or_default();
-        LeaderStatus { is_stalled, reason, sends_snapshot: false }
-    })
-}
-
 /// Splits the result of an append into its released form and the extension.
 pub(crate) fn split_hint(
     mut result: AppendResult<TypeConfig>,
@@ -98,25 +87,4 @@ pub(crate) fn join_hint(
         }
         StreamAppendError::HigherVote(vote) => AppendError::HigherVote(vote),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::leadership::Reason;
-    use crate::peers::messages::{Envelope, decode_extended, encode};
-
-    fn extension(value: &impl Serialize) -> Extension {
-        let bytes = encode(&Envelope { cluster: 1, from: 2, to: 3 }, value);
-        decode_extended::<()>(&bytes).expect("a message").2
-    }
-
-    #[test]
-    fn a_leaders_status_works_in_both_directions_with_the_released_one() {
-        let released = (true, Reason::Shutdown);
-        let status = LeaderStatus { is_stalled: true, reason: Reason::Shutdown, sends_snapshot: true };
-        assert_eq!(leader_status(&extension(&status)), status);
-        assert_eq!(extension(&status).read(), Some(released));
-        assert_eq!(leader_status(&extension(&released)), LeaderStatus { sends_snapshot: false, ..status });
-    }
 }

@@ -193,18 +193,11 @@ impl PeerNetwork {
         let offer = encode(&self.envelope, &offer);
         // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
         let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
-        let chunks_sent = Arc::new(AtomicU64::new(0));
-        let counter = chunks_sent.clone();
-        let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
         let outbound = Box::pin(futures_util::stream::once(async move { offer }).chain(chunks));
         let mut inbound = transport
             .stream(&address, StreamKind::Snapshot, outbound, self.timeouts().quorum_round())
             .await?;
-        // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as progress.
-        let position = || {
-            let acknowledged = transport.progress(&address, StreamKind::Snapshot).acknowledged;
-            Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
-        };
+        let position = || Some(transport.progress(&address, StreamKind::Snapshot).acknowledged);
         let response = next_response(&mut inbound, self.timeouts().snapshot(), position).await;
         let ended = || PeerError::Unreachable("snapshot stream ended without a response".into());
         decode(&response.ok_or_else(ended)??).map(|(_, vote)| vote)

@@ -1,12 +1,12 @@
 //! Receives Raft's messages, and reports them to the leadership state machine.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use quorate_core::id::MemberId;
 use quorate_storage::log_store::{LogMaintenance, LogReader};
-use quorate_storage::types::{LogId, TypeConfig, Vote};
+use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -39,8 +39,6 @@ pub(crate) struct RaftService {
     /// Begins a repair, unless one is in progress.
     pub entries_lost: Arc<Notify>,
     pub commit_guard: CommitGuard,
-    /// The log that a candidate needs for this member's vote, after an [inherited](crate::repair::inherited) repair.
-    pub required_log: Arc<OnceLock<Option<LogId>>>,
 }
 
 impl RaftService {
@@ -73,13 +71,13 @@ impl RaftService {
         Ok(PeerResponse::Vote(VoteResponse::new(
             vote,
             last_log_id,
-            self.has_required_log(&request) && self.elector.pre_vote(&self.node, request),
+            self.elector.pre_vote(&self.node, request),
         )))
     }
 
     /// Passes a request for a vote to Raft. The candidate has won a pre-vote, or was chosen by the leader.
     pub async fn vote(&self, request: VoteRequest) -> Result<PeerResponse, PeerError> {
-        if !self.elector.read(Machine::may_vote) || !self.has_required_log(&request) {
+        if !self.elector.read(Machine::may_vote) {
             return Err(rejected(StaleReason::Repairing));
         }
         let _voting = self.elector.report_span(Event::VoteStarted, Event::VoteFinished);
@@ -161,10 +159,6 @@ impl RaftService {
             let _ = responses.send(Ok(encode(&self.peers.envelope(leader), &vote))).await;
             Ok(())
         })
-    }
-
-    fn has_required_log(&self, candidate: &VoteRequest) -> bool {
-        self.required_log.get().is_none_or(|required| candidate.last_log_id >= *required)
     }
 
     async fn check_committed(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {

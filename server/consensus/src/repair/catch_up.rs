@@ -4,7 +4,7 @@
 //! acknowledgement from before the damage. The target is the leader's last index, and a quorum must confirm that
 //! leader. Members under repair confirm no leader.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
@@ -12,12 +12,11 @@ use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::log_store::LogMaintenance;
-use quorate_storage::types::LogId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::identity::Identity;
-use super::{RepairError, RepairHistory, inherited, opening};
+use super::{RepairError, RepairHistory, opening};
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::Event;
 use crate::peers::Peers;
@@ -49,10 +48,6 @@ pub(crate) struct CatchUp {
     pub log: LogMaintenance,
     pub history: Arc<RepairHistory>,
     pub identity: Arc<Identity>,
-    /// Whether this member has its original log back during an [inherited] repair.
-    pub may_resume: bool,
-    /// The log that a candidate needs for the vote of such a member.
-    pub required_log: Arc<OnceLock<Option<LogId>>>,
     /// `None` unless this member is under repair.
     pub wait: watch::Sender<Option<RepairWait>>,
 }
@@ -70,7 +65,7 @@ impl CatchUp {
             tokio::select! {
                 biased;
                 Ok(()) = leadership.changed() => {}
-                index = self.follow_or_resume(leader) => match index {
+                index = self.follow(leader) => match index {
                     Some(index) => break index,
                     None => backoff.wait().await,
                 }
@@ -95,24 +90,6 @@ impl CatchUp {
         self.elector.report(Event::Repairing(true));
         self.set_wait(RepairWait::Quorum);
         Ok(())
-    }
-
-    /// Returns the last index, once this member has every entry that it may have acknowledged.
-    async fn follow_or_resume(&self, leader: Option<MemberId>) -> Option<u64> {
-        if let Some(index) = self.follow(leader).await {
-            return Some(index);
-        }
-        if !self.may_resume || self.required_log.get().is_some() {
-            return None;
-        }
-        let required = inherited::most_complete_log(&self.peers).await?;
-        self.required_log.get_or_init(|| required);
-        self.elector.report(Event::Resuming);
-        let own = self.peers.node.last_log_id();
-        if own < required {
-            return None;
-        }
-        self.peers.node.flush(&self.log).await.ok().and(own.map(|own| own.index))
     }
 
     /// Returns the leader's last index, once this member has applied and synced it.

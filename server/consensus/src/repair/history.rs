@@ -58,11 +58,6 @@ impl RepairHistory {
         self.recent().len() >= REPAIRS_MAX
     }
 
-    /// Returns the damage of every recorded repair, however old it is.
-    pub(super) fn causes(&self) -> Vec<String> {
-        self.repairs.lock().iter().map(|(_, damage)| damage.clone()).collect()
-    }
-
     /// Returns the error for `damage` that is not repaired, because the history [is full](Self::is_full).
     pub(super) fn too_many(&self, damage: String) -> RepairError {
         RepairError::Repeated { directory: self.directory.clone(), count: self.recent().len() + 1, damage }

@@ -18,8 +18,8 @@
 //! report begins a repair too. If the leader itself lacks committed entries, `lost_writes` stops the member that has
 //! them.
 //!
-//! The `history` counts all kinds of repair, and stops a member whose disk keeps failing. `inherited` handles repairs
-//! that release 0.5.0 has begun. docs/internals/decisions/0033-repair.md gives the reasons.
+//! The `history` counts all kinds of repair, and stops a member whose disk keeps failing.
+//! docs/internals/decisions/0033-repair.md gives the reasons.
 //!
 //! For a stopped member, `remains` reads what is usable, `findings` lists the damage, and [`report`] gives the remedy.
 
@@ -28,7 +28,6 @@ mod error;
 mod findings;
 mod history;
 pub(crate) mod identity;
-pub(crate) mod inherited;
 mod inspection;
 mod leader_search;
 pub(crate) mod lost_writes;

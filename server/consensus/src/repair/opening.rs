@@ -13,7 +13,6 @@ use quorate_storage::types::Vote;
 use quorate_storage::{checkpoint, damaged_files};
 
 use super::identity::{self, Identity};
-use super::inherited::{self, Inherited};
 use super::inspection::check_generation;
 use super::{Fault, FaultKind, Inspection, RepairError, RepairHistory};
 use crate::startup::{self, CHECKPOINT, Disk, LOG, Opened, StorageError};
@@ -106,10 +105,6 @@ impl DataDirectory {
     }
 
     fn open(&self, inspection: Inspection, evidence: Evidence) -> Result<Attempt, StorageError> {
-        let inherited = inherited::examine(self, &inspection)?;
-        if inherited == Inherited::MovedBack {
-            return Ok(Attempt::Changed);
-        }
         let mut damage = inspection.damage();
         if let Some(what) = damage.clone().filter(|_| evidence == Evidence::None) {
             return Ok(Attempt::Waiting(Wait {
@@ -123,8 +118,7 @@ impl DataDirectory {
         if let Some(damage) = damage.take_if(|_| self.history.is_full()) {
             return Err(self.history.too_many(damage).into());
         }
-        let mut opened = inspection.open(&self.history.directory, &self.disk, self.index_seed)?;
-        opened.stores.may_resume = inherited == Inherited::OriginalLog;
+        let opened = inspection.open(&self.history.directory, &self.disk, self.index_seed)?;
         if let Some(damage) = damage {
             tracing::warn!("repaired damage from this member's other files: {damage}");
             self.history.record(&damage)?;

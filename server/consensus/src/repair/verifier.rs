@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::cluster::version::MINIMUM_VERSION;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
@@ -59,7 +60,7 @@ impl Verifier {
         let mut progress = self.local.progress();
         while !self.log.has_vote_file() {
             progress.mark_unchanged();
-            if self.local.cluster().cluster_version.supports_repair()
+            if self.local.cluster().cluster_version >= MINIMUM_VERSION
                 && !self.node.voters().except(self.node.member.0).is_empty()
                 // Older releases ignore the file. The commit index makes them stop at the upgrade before they vote.
                 && self.log.flush().await.is_ok()

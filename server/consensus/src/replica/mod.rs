@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::cluster::version::MINIMUM_VERSION;
 use quorate_core::error::Error;
-use quorate_core::id::{AttachEpoch, SessionId, Timestamp};
+use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::opaque::Opaque;
 use quorate_runtime::threads::Executor;
@@ -229,6 +230,24 @@ impl Replica {
         self.parts.handshaker.member_versions().await
     }
 
+    /// Returns whether `members` include a quorum of the voters.
+    pub fn is_quorum(&self, members: &[MemberId]) -> bool {
+        self.parts.node.voters().has_quorum(|voter| members.contains(&MemberId(voter)))
+    }
+
+    /// Returns whether this member's state has the cluster version that serving clients requires.
+    pub fn has_minimum_version(&self) -> bool {
+        self.parts.local.cluster().cluster_version >= MINIMUM_VERSION
+    }
+
+    /// Waits for [`Replica::has_minimum_version`].
+    pub async fn until_minimum_version(&self) {
+        let mut progress = self.parts.local.progress();
+        while !self.has_minimum_version() {
+            progress.changed().await.expect("the replica owns the state that reports its progress");
+        }
+    }
+
     /// Returns the client for the other members.
     pub fn peers(&self) -> &Peers {
         &self.parts.peers
@@ -249,7 +268,7 @@ impl Replica {
     /// Returns the reader of snapshots and log entries for backups.
     pub fn exporter(&self) -> Exporter<'_> {
         let Parts { snapshots, node, .. } = &*self.parts;
-        Exporter { snapshots, node, timing: self.timing(), has_own_id: self.has_own_id() }
+        Exporter { snapshots, node, timing: self.timing() }
     }
 
     /// Returns the ticker that this member's periodic tasks share.

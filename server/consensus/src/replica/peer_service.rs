@@ -18,7 +18,6 @@ use crate::membership::{IfHealthy, MembershipChange};
 use crate::peers::messages::{
     Envelope, Extension, PeerRequest, PeerResponse, decode_extended, encode, encode_extended, rejected,
 };
-use crate::peers::raft_messages::leader_status;
 use crate::peers::routes::Topic;
 use crate::proposals::forwarding::ForwardedStream;
 use crate::repair::catch_up::confirm_log_end;
@@ -85,7 +84,8 @@ impl PeerService {
         let status = || PeerResponse::Status(Box::new(self.0.own_status()));
         let response = match request {
             PeerRequest::Append(request) => {
-                let (response, hint) = parts.raft.append(request, leader_status(&extension)).await?;
+                let (response, hint) =
+                    parts.raft.append(request, extension.read().unwrap_or_default()).await?;
                 return Ok(encode_extended(&back, &response, hint));
             }
             PeerRequest::Confirm(vote) => {

@@ -1,7 +1,7 @@
 //! Builds the parts of a [`Replica`], and spawns their tasks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use quorate_core::id::MemberId;
 use quorate_runtime::environment::Environment;
@@ -82,7 +82,6 @@ struct TaskInputs {
     pending_steps: mpsc::Receiver<reconfiguration::Step>,
     revert_requests: RevertRequests,
     repair_wait: watch::Sender<Option<RepairWait>>,
-    may_resume: bool,
     environment: Environment,
     metrics: Metrics,
 }
@@ -138,7 +137,6 @@ impl Wiring {
                 elector: elector.clone(),
                 snapshots: snapshots.clone(),
                 commit_guard: CommitGuard::new(node.clone(), started.log.clone(), &repairs, fatal.clone()),
-                required_log: Arc::new(OnceLock::new()),
                 log: started.log,
                 maintenance: started.maintenance,
                 entries_lost: Arc::new(Notify::new()),
@@ -189,7 +187,6 @@ impl Wiring {
             pending_steps,
             revert_requests: started.revert_requests,
             repair_wait: wait,
-            may_resume: started.may_resume,
             environment,
             metrics: self.metrics,
         };
@@ -221,7 +218,7 @@ fn spawn_tasks(parts: &Parts, inputs: TaskInputs) -> Vec<TaskGuard> {
         metrics: inputs.metrics,
     };
     let rounds = rounds::spawn(reads, &parts.follower_quorum);
-    let catch_up = build_catch_up(parts, inputs.repair_wait, inputs.may_resume);
+    let catch_up = build_catch_up(parts, inputs.repair_wait);
     let repair = repair::run(catch_up, build_verifier(parts), raft.entries_lost.clone());
     let freshness = serving::run(
         parts.serving.clone(),
@@ -255,7 +252,7 @@ fn spawn_tasks(parts: &Parts, inputs: TaskInputs) -> Vec<TaskGuard> {
     tasks
 }
 
-fn build_catch_up(parts: &Parts, wait: watch::Sender<Option<RepairWait>>, may_resume: bool) -> CatchUp {
+fn build_catch_up(parts: &Parts, wait: watch::Sender<Option<RepairWait>>) -> CatchUp {
     CatchUp {
         peers: parts.peers.clone(),
         elector: parts.elector.clone(),
@@ -264,8 +261,6 @@ fn build_catch_up(parts: &Parts, wait: watch::Sender<Option<RepairWait>>, may_re
         history: parts.repairs.clone(),
         snapshots: parts.snapshots.clone(),
         identity: parts.identity.clone(),
-        may_resume,
-        required_log: parts.raft.required_log.clone(),
         wait,
     }
 }

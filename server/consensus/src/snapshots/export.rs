@@ -49,8 +49,6 @@ pub struct Exporter<'a> {
     pub(crate) snapshots: &'a Snapshots,
     pub(crate) node: &'a Node,
     pub(crate) timing: &'a TimingModel,
-    /// Whether the cluster has a unique id.
-    pub(crate) has_own_id: bool,
 }
 
 impl Exporter<'_> {
@@ -60,7 +58,6 @@ impl Exporter<'_> {
     /// `Unavailable` if no checkpoint became durable in time, or if the disk has no space for the file.
     pub async fn snapshot(&self) -> Result<Export, Error> {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
-        self.wait_for_id().await;
         let applied = self.snapshots.local.progress_now().index;
         let limit = 2 * self.timing.of_quorum().snapshot();
         let deadline = Instant::now() + limit;
@@ -93,21 +90,6 @@ impl Exporter<'_> {
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
         Ok((commands.collect(), through))
-    }
-
-    /// Waits briefly for a newly bootstrapped cluster to store its id in the replicated state. A snapshot
-    /// should include the id, because a cluster that is restored from the snapshot records which cluster it
-    /// came from.
-    async fn wait_for_id(&self) {
-        let mut progress = self.snapshots.local.progress();
-        let is_stored = || self.snapshots.local.cluster().id != 0;
-        if self.has_own_id && !is_stored() {
-            let _ = tokio::time::timeout(
-                self.timing.of_quorum().new_leader(),
-                progress.wait_for(|_| is_stored()),
-            )
-            .await;
-        }
     }
 }
 

@@ -243,7 +243,7 @@ async fn write_one(call: &Call<'_>, path: String, action: Action) -> Result<Resp
 }
 
 async fn write(call: &Call<'_>, transaction: KvTransaction) -> Result<KvOutcome, Failure> {
-    check_available(call).await?;
+    check_namespace(call)?;
     let reply =
         call.coordinator().writes().write(call.identities.clone(), Operation::Kv(transaction), None).await?;
     match reply.result? {
@@ -276,24 +276,17 @@ fn path_of(call: &Call<'_>, key: &[u8], is_prefix: bool) -> Result<String, Failu
     Ok(path)
 }
 
-/// Checks that the cluster version has the store, and that the client does not expect one per namespace.
-async fn check_available(call: &Call<'_>) -> Result<(), Failure> {
+/// Checks that the client does not expect one store per namespace.
+fn check_namespace(call: &Call<'_>) -> Result<(), Failure> {
     if call.namespace != NAMESPACE {
         return Err(Failure::invalid("keys and sessions have no namespaces: omit ns, and use a key prefix"));
-    }
-    let require = || call.coordinator().view().with_state(State::require_kv);
-    if require().is_err() {
-        // A new or starting member may not know the cluster's version yet.
-        call.coordinator().availability().ensure_serving().await?;
-        Box::pin(call.discovery().wait_first_upgrade()).await;
-        require()?;
     }
     Ok(())
 }
 
 async fn prepare_read(call: &Call<'_>) -> Result<(), Failure> {
     call.coordinator().reads().wait_fresh(call.consistency()?).await?;
-    check_available(call).await?;
+    check_namespace(call)?;
     // The lowest index is 1, so a client that read the empty store would miss a write with that zxid. A new cluster's
     // leader soon uses it to publish the membership.
     Ok(call.coordinator().reads().wait_fresh(Consistency::AtLeast(Zxid(1))).await?)

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::ErrorKind;
 use quorate_core::kv::session::{KvSession, KvSessionId, KvSessionOptions};
@@ -16,7 +15,7 @@ use quorate_core::registry::names::{check_count, check_text};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{check_available, prepare_read};
+use super::{check_namespace, prepare_read};
 use crate::blocking::{self, Wait, filter_mark};
 use crate::duration;
 use crate::failure::{Failure, quoted};
@@ -47,19 +46,9 @@ pub fn parse_id(text: &str) -> Result<KvSessionId, Failure> {
         .ok_or_else(|| Failure::internal(format!("invalid session {}: not a UUID", quoted(text))))
 }
 
-/// Adds the address that a trusted proxy has forwarded to the caller's identities, if the cluster version uses it.
-pub async fn identify_client(call: &mut Call<'_>, client: Identity) {
-    // This waits until a new member knows the version. The endpoint reports a failure.
-    let is_available = check_available(call).await.is_ok();
-    let version = call.coordinator().view().with_state(|state| state.cluster_version());
-    if is_available && version.owns_sessions_by_credential() {
-        call.identities.push(client);
-    }
-}
-
 /// Handles `session/create`.
 pub async fn create(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
-    check_available(call).await?;
+    check_namespace(call)?;
     let mut fields = Fields::parse(if body.is_empty() { b"{}" } else { body })?;
     let (name, mut node, ttl) = (fields.text("Name")?, fields.text("Node")?, fields.text("TTL")?);
     for (field, text) in [("Name", &name), ("Node", &node), ("TTL", &ttl)] {

@@ -260,8 +260,7 @@ impl SessionLoop {
     /// Returns whether the next [`Operation::SkipWrites`] can include this write.
     fn may_skip(&self, number: WriteNumber, acknowledged: WriteNumber) -> bool {
         let first = self.skipped.as_ref().map_or(number, |skipped| skipped.first);
-        self.sessions.writes.view.cluster_version().skips_rejected_writes()
-            && number.0.saturating_sub(first.max(acknowledged).0) < SKIPPED_REPLIES_MAX
+        number.0.saturating_sub(first.max(acknowledged).0) < SKIPPED_REPLIES_MAX
     }
 
     /// Serves a run of consecutive reads, ordered after the session's earlier writes and sharing one read

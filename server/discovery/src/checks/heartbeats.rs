@@ -141,7 +141,7 @@ impl Heartbeats {
         let is_recorded = tokio::select! {
             // A deposed leader may never respond.
             _ = leadership.changed() => false,
-            response = self.peers.call::<()>(leader, &request, PEER_TIMEOUT) => matches!(response, Ok(Some(()))),
+            response = self.peers.call::<()>(leader, &request, PEER_TIMEOUT) => response.is_ok(),
         };
         vec![is_recorded; count]
     }

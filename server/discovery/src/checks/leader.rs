@@ -143,7 +143,7 @@ impl LeaderTerm {
             }
             // A removal that is proposed during an outage would commit after it.
             if contact.is_recent() || outage.is_some() {
-                scheduler.queue_overdue(self.writer.cluster_version().withholds_starting_instances(), now);
+                scheduler.queue_overdue(now);
             }
         });
     }
@@ -182,9 +182,7 @@ impl LeaderTerm {
                 return Ok(None);
             }
             let mut instance = plan::with_check_states(entry, states);
-            if self.writer.cluster_version().withholds_starting_instances() {
-                instance.withhold_until_passing();
-            }
+            instance.withhold_until_passing();
             if instance == entry.instance {
                 return Ok(None);
             }
@@ -227,7 +225,7 @@ impl LeaderTerm {
             let unchanged = current.entry(id).filter(|entry| entry.changed == decided_at);
             Ok(unchanged.map(|entry| plan::deregister(service, entry)))
         };
-        if self.writer.commit(&[Identity::superuser()], None, removal).await? == Zxid(0) {
+        if self.writer.committer().commit(&[Identity::superuser()], None, removal).await? == Zxid(0) {
             return Ok(());
         }
         tracing::info!(%service, instance = id, "removed an instance that was drained, or critical for too long");

@@ -8,8 +8,6 @@ use quorate_consensus::peers::messages::{self, PeerResponse};
 use quorate_coordination::Coordinator;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -38,24 +36,21 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Sends a request to another member and returns its response. Returns `Ok(None)` if that member runs an
-    /// older release that does not support health check requests.
+    /// Sends a request to another member and returns its response.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         member: MemberId,
         request: &PeerRequest,
         timeout: Duration,
-    ) -> Result<Option<T>, Error> {
+    ) -> Result<T, Error> {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
         let (replica, request) =
             (self.coordinator.replica(), messages::PeerRequest::Discovery(encode(request)));
         let timeout = timeout + replica.timing().of_peer(member.0).network_delay();
         match replica.peers().call(member.0, &request, timeout).await {
             Ok(PeerResponse::Discovery(response)) => serde_json::from_slice(&response)
-                .map(Some)
                 .map_err(|error| unavailable(format!("invalid response from member {member}: {error}"))),
             Ok(other) => Err(unavailable(format!("unexpected response {other:?}"))),
-            Err(PeerError::Rejected(Rejection::Malformed(_))) => Ok(None),
             Err(error) => Err(unavailable(error.to_string())),
         }
     }

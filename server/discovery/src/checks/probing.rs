@@ -162,12 +162,8 @@ impl Confirmations {
         let calls =
             others.iter().map(|member| self.peers.call::<Vec<ProbeResult>>(member.id, &request, limit));
         let responses = join_all(calls).await;
-        // A member that runs an older release cannot repeat probes, so the leader must decide alone.
-        let is_required = is_required && !responses.iter().any(|response| matches!(response, Ok(None)));
-        let results = others.iter().zip(&responses).filter_map(|(member, response)| match response {
-            Ok(Some(results)) => Some((member.id, results)),
-            _ => None,
-        });
+        let results =
+            others.iter().zip(responses).filter_map(|(member, response)| Some((member.id, response.ok()?)));
         let results: Vec<_> = results.collect();
         let of_target = |index: usize| {
             let results = results.iter().filter_map(|(member, results)| Some((*member, results.get(index)?)));

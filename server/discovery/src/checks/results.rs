@@ -81,7 +81,7 @@ impl Results {
         let Ok(_permit) = timeout(PEER_TIMEOUT, self.requests.acquire()).await else {
             return LastResults::new();
         };
-        self.peers.call(leader, &request, PEER_TIMEOUT).await.ok().flatten().unwrap_or_default()
+        self.peers.call(leader, &request, PEER_TIMEOUT).await.unwrap_or_default()
     }
 
     /// Returns the last results of a service or one of its instances, or `None` if this member does not run the

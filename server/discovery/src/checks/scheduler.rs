@@ -304,10 +304,10 @@ impl Scheduler {
 
     /// Queues the removal of instances that have been draining or critical for too long.
     ///
-    /// If `may_withhold` is set, also queues an update for each instance that has never passed its checks.
+    /// Also queues an update for each instance that has never passed its checks.
     /// The update marks the instance as withheld, so that it gets no traffic even when load balancers are in
     /// panic mode.
-    pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
+    pub(super) fn queue_overdue(&mut self, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
         let active = std::mem::take(&mut self.active);
         for name in &active {
@@ -342,7 +342,7 @@ impl Scheduler {
                         instance.entry.changed,
                         is_replaced.then_some(Departure::Replaced),
                     ))
-                } else if may_withhold && instance.awaits_withholding() {
+                } else if instance.awaits_withholding() {
                     None
                 } else {
                     continue;

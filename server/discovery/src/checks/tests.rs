@@ -97,7 +97,7 @@ impl Fixture {
     fn run(&mut self, seconds: u32) {
         for _ in 0..2 * seconds {
             self.now += Duration::from_millis(500);
-            self.scheduler.queue_overdue(true, self.now);
+            self.scheduler.queue_overdue(self.now);
             self.scheduler.expire_checks(self.now, self.now);
             while let Some(probe) = self.scheduler.next_probe(self.now) {
                 self.respond(&probe);

@@ -33,7 +33,6 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::reply::ReadResult;
@@ -44,6 +43,7 @@ use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
 use quorate_core::watches::change::{EventKind, Value};
+use quorate_locks::restore_grace::{Grace, RestorePoint};
 use quorate_runtime::opaque::Opaque;
 use quorate_state::client_memory::Backlog;
 use quorate_state::local_state::LocalState;
@@ -58,7 +58,6 @@ use self::fan_out::FanOut;
 use self::pacing::Pacer;
 use self::readers::Readers;
 use self::subscribers::{Change, Subscribers};
-use crate::restore_grace::{Grace, RestorePoint};
 
 /// Maximum number of watch events taken in one batch.
 const EVENT_BATCH_MAX: usize = 4096;
@@ -322,11 +321,6 @@ impl Directory {
                 }
             }
         }
-    }
-
-    /// Returns the cluster version.
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.coordinator.view().cluster_version()
     }
 
     /// Returns the stat of a node of the registry, whatever its ACL.

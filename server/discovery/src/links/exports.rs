@@ -63,7 +63,7 @@ impl Links {
             .create_missing_nodes(with_modes(&service.export_parents()), identities)
             .await?;
         let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
-        match self.writer.write(identities, None, &Operation::Create(create), None).await {
+        match self.writer.committer().write(identities, None, &Operation::Create(create), None).await {
             Err(error) if error.kind != ErrorKind::NodeExists => Err(error),
             _ => Ok(()),
         }

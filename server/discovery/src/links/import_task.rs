@@ -166,7 +166,7 @@ impl ImportTask {
         let timeout = RESPONSE_TIMEOUT * (1 << rounds);
         let mut stream =
             ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request, timeout).await?;
-        let (mut inbox, had_parts) = (Inbox::new(), self.links.authorizes_links());
+        let mut inbox = Inbox::new();
         (self.acceptance, self.values) = Default::default();
         self.services.reset();
         let mut received = Ok(());
@@ -189,9 +189,7 @@ impl ImportTask {
                     }
                 }
             };
-            // A stream from before the upgrade has neither parts nor incremental updates.
-            let is_upgraded = self.links.authorizes_links() != had_parts;
-            if self.services.is_synced && (is_missing_offers || is_upgraded || self.services.needs_resync) {
+            if self.services.is_synced && (is_missing_offers || self.services.needs_resync) {
                 return Ok(());
             }
         }
@@ -228,8 +226,7 @@ impl ImportTask {
             known,
             known_values,
             known_cluster_id: source,
-            // Before cluster version 3 a large service is stored only in part, so a difference would not apply.
-            incremental: links.authorizes_links(),
+            incremental: true,
         }
     }
 

@@ -179,18 +179,12 @@ impl Links {
             locations.extend(instances.into_iter().map(|imported| (imported.instance.id, *part)));
         }
         let (cluster, total) = (import.cluster, import.instances.len());
-        let mut parts = parts::distribute(import.instances, &locations, bytes_max);
-        let mut remedy = "raise znode_bytes";
-        // Members of release 0.2.0 read only the main node, and all members must see the same instances.
-        if !self.authorizes_links() {
-            parts.retain(|part, _| *part == 0);
-            remedy = "run: quorate cluster upgrade";
-        }
+        let parts = parts::distribute(import.instances, &locations, bytes_max);
         let kept: usize = parts.values().map(Vec::len).sum();
         let problem = (kept < total).then(|| {
             format!(
                 "only {kept} of the {total} instances of {service} are imported, because the rest exceed \
-                 the node size limit; {remedy}"
+                 the node size limit; raise znode_bytes"
             )
         });
         (
@@ -211,7 +205,7 @@ impl Links {
             let conflicts = &[ErrorKind::NoNode, ErrorKind::NodeExists, ErrorKind::NotEmpty];
             Ok((!operations.is_empty()).then(|| Plan::new(Operation::Multi(operations), conflicts)))
         };
-        self.writer.commit(&[Identity::superuser()], None, plan).await.map(drop)
+        self.writer.committer().commit(&[Identity::superuser()], None, plan).await.map(drop)
     }
 
     /// Returns the operations that apply `change` to the current tree. `made` tracks the parent nodes that

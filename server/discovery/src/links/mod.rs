@@ -55,7 +55,6 @@ use self::lags::LinkLags;
 use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
-use crate::admission::wait_first_upgrade;
 use crate::writer::Writer;
 
 /// How often the leader checks for added, changed and removed links.
@@ -81,20 +80,7 @@ impl Links {
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let mut link = link.complete()?;
-
-        wait_first_upgrade(self.coordinator()).await;
-        if !self.coordinator().view().cluster_version().supports_links() {
-            let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
-            return Err(Error::new(ErrorKind::Unimplemented, detail));
-        }
-        let accept = link.accept.take().unwrap_or_default();
-        if self.authorizes_links() {
-            link.accept = Some(accept);
-        } else if !accept.is_empty() {
-            let detail = "link.accept: the current cluster version does not support this field; run: quorate \
-                 cluster upgrade";
-            return Err(Error::new(ErrorKind::Unimplemented, detail));
-        }
+        link.accept.get_or_insert_default();
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
         self.coordinator().writes().create_missing_nodes(parents, &[Identity::superuser()]).await?;
         let data = serde_json::to_vec(&link);
@@ -121,10 +107,6 @@ impl Links {
 
     fn coordinator(&self) -> &Coordinator {
         &self.writer.coordinator
-    }
-
-    fn authorizes_links(&self) -> bool {
-        self.coordinator().view().cluster_version().authorizes_links()
     }
 
     /// Removes a link. The leader then removes the instances imported through it. Mirrored configuration is

@@ -1,4 +1,4 @@
-//! Translates between the API's claims and notices, and those of [`quorate_discovery::locks::claims`].
+//! Translates between the API's claims and notices, and those of [`quorate_locks::claims`].
 
 use std::sync::Arc;
 
@@ -7,16 +7,15 @@ use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
 use quorate_core::registry::ServiceName;
-use quorate_discovery::locks::claims::{
-    Claim, ClaimState, InstanceClaim, Intent, LockClaim, Node, Notice, Subject, Update,
-};
+use quorate_discovery::holdings::claims::{InstanceClaim, InstanceStatus, Registrations};
+use quorate_locks::claims::{Claim, ClaimState, Intent, LockClaim, Node, Notice, Subject, Update};
 use quorate_proto::v1;
 
 use crate::leases::{adjustments_from_wire, adjustments_to_wire};
 use crate::registry::new_instance;
 use crate::shards::{self, grant_to_wire};
 
-pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim, Error> {
+pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim<Registrations>, Error> {
     if xid == 0 {
         return Err(Error::bad_arguments("xid: a claim needs one, counted from 1"));
     }
@@ -27,13 +26,13 @@ pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim, Error>
         Ok(v1::claim::Intent::Release) => Intent::Release,
         Err(_) => return Err(Error::bad_arguments(format!("claim.intent: {} is unknown", wire.intent))),
     };
-    let mut update = Update { intent, shards: None };
+    let mut update = Update { intent, report: None };
     let subject = match wire.subject.ok_or_else(|| Error::bad_arguments("claim.subject: is missing"))? {
         v1::claim::Subject::Lock(lock) => {
             Subject::Lock(LockClaim { path: lock.path, data: lock.data, may_wait: !lock.no_wait })
         }
         v1::claim::Subject::Node(node) => Subject::Node(ephemeral_node(node)?),
-        v1::claim::Subject::Instance(instance) => Subject::Instance(instance_claim(*instance, &mut update)?),
+        v1::claim::Subject::Instance(instance) => Subject::Other(instance_claim(*instance, &mut update)?),
     };
     let known = (wire.token != 0).then_some(Node { path: wire.path, token: Zxid(wire.token) });
     Ok(Claim { subject, update, is_resent: wire.resent, was_denied: wire.denied, known, bytes })
@@ -48,7 +47,10 @@ fn ephemeral_node(wire: v1::Create) -> Result<Create, Error> {
 }
 
 /// Converts a claim on a registration, and puts its report on shards into `update`.
-fn instance_claim(wire: v1::InstanceClaim, update: &mut Update) -> Result<Box<InstanceClaim>, Error> {
+fn instance_claim(
+    wire: v1::InstanceClaim,
+    update: &mut Update<Registrations>,
+) -> Result<Box<InstanceClaim>, Error> {
     let v1::InstanceClaim { shard_count, placement, confirmed, released, revocation_timeout_ms, .. } = wire;
     let renewal = v1::RenewRequest {
         shard_count,
@@ -58,7 +60,7 @@ fn instance_claim(wire: v1::InstanceClaim, update: &mut Update) -> Result<Box<In
         revocation_timeout_ms,
         ..Default::default()
     };
-    update.shards = shards::report(&renewal)?.map(Arc::new);
+    update.report = shards::report(&renewal)?.map(Arc::new);
     let service = ServiceName::new(&wire.namespace, &wire.service)?;
     let instance = new_instance(
         wire.instance.ok_or_else(|| Error::bad_arguments("claim.instance.instance: is missing"))?,
@@ -75,7 +77,7 @@ fn instance_claim(wire: v1::InstanceClaim, update: &mut Update) -> Result<Box<In
     }))
 }
 
-pub(super) fn notice_to_wire((xid, notice): (u64, Notice)) -> v1::Notice {
+pub(super) fn notice_to_wire((xid, notice): (u64, Notice<InstanceStatus>)) -> v1::Notice {
     let state = match notice.state {
         ClaimState::Waiting => v1::notice::State::Waiting,
         ClaimState::Held => v1::notice::State::Held,
@@ -89,8 +91,8 @@ pub(super) fn notice_to_wire((xid, notice): (u64, Notice)) -> v1::Notice {
         path: node.path,
         token: node.token.0,
         error: notice.error.map(Into::into),
-        shards: notice.shards.iter().map(grant_to_wire).collect(),
-        adjustments: notice.adjustments.map(adjustments_to_wire),
-        deregistered: notice.is_deregistered,
+        shards: notice.status.shards.iter().map(grant_to_wire).collect(),
+        adjustments: notice.status.adjustments.map(adjustments_to_wire),
+        deregistered: notice.status.is_deregistered,
     }
 }

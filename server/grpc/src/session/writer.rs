@@ -11,8 +11,9 @@ use quorate_coordination::client_memory::Backlog;
 use quorate_coordination::connection::ConnectionGuard;
 use quorate_coordination::outbox::{Encoding, OutboxReader, Outgoing, SharedRead};
 use quorate_core::error::Error;
-use quorate_discovery::locks::claims::Notices;
+use quorate_discovery::holdings::claims::Registrations;
 use quorate_frontends::requests::ResponseCounters;
+use quorate_locks::claims::Notices;
 use quorate_proto::convert::{reply_to_read, reply_to_write};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
@@ -34,7 +35,7 @@ const READ_FIELD: u32 = 5;
 pub(super) struct Writer {
     pub greeting: Option<v1::server_frame::Greeting>,
     pub outbox: OutboxReader,
-    pub notices: Option<Notices>,
+    pub notices: Option<Notices<Registrations>>,
     pub whole_values: Option<WholeValues>,
     pub delivery: Histogram,
     pub responses: ResponseCounters,

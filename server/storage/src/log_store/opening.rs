@@ -90,11 +90,6 @@ impl InspectedLog {
         self.recovered.state.last
     }
 
-    /// Returns whether a repair has created this log, as far as its remaining segments show.
-    pub fn is_replacement(&self) -> bool {
-        self.recovered.is_replacement
-    }
-
     /// Returns whether a repair that has raised the generation has created this log. Release 0.5.0 raises none.
     pub fn has_generation(&self) -> bool {
         self.recovered.next_sequence >> GENERATION_SHIFT > 0

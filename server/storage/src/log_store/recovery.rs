@@ -53,8 +53,6 @@ pub struct Recovered {
     pub next_sequence: u64,
     /// The file and offset of a torn batch, if any.
     pub cut: Option<(PathBuf, u64)>,
-    /// Whether the log began with a vote, as only one that replaces a damaged log does.
-    pub is_replacement: bool,
     unsynced: Unsynced,
 }
 
@@ -373,7 +371,6 @@ impl Replay {
             active,
             next_sequence: self.next_sequence,
             cut,
-            is_replacement: self.first_segment == 1 && inherited.vote.is_some(),
             unsynced,
         })
     }

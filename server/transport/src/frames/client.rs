@@ -131,10 +131,7 @@ impl Shared {
     async fn call(&self, address: &str, request: Bytes) -> Result<Bytes, PeerError> {
         let mut connection = match self.idle(address) {
             Some(connection) => connection,
-            None => Framed::new(
-                self.open(address, Purpose::Calls).await?.ok_or(PeerError::Incompatible)?,
-                Codec::new(),
-            ),
+            None => Framed::new(self.open(address, Purpose::Calls).await?, Codec::new()),
         };
         connection.send(Frame::Message(request)).await.map_err(|error| unreachable(&error))?;
         let response = match connection.next().await {
@@ -154,22 +151,13 @@ impl Shared {
         input: Outbound,
         timeout: Duration,
     ) -> Result<Inbound, PeerError> {
-        let (socket, timeout) = match self.open(address, Purpose::Stream(kind)).await? {
-            Some(socket) => (socket, Some(timeout)),
-            None => (
-                self.open(address, Purpose::StreamWithoutKeepalives(kind))
-                    .await?
-                    .ok_or(PeerError::Incompatible)?,
-                None,
-            ),
-        };
+        let socket = self.open(address, Purpose::Stream(kind)).await?;
         let options =
             Options { timeout, counters: self.counters(address, kind), on_partial_message: Box::new(|| {}) };
         let (mut responses, mut sender) = split(socket, options);
         // The peer signals that it accepts the stream by sending an empty first response.
         responses.next().await.ok_or_else(closed)??;
-        // Releases up to 0.5.0 acknowledge only twice a second, which is too seldom for pacing.
-        if kind == StreamKind::Snapshot && responses.has_keepalive() {
+        if kind == StreamKind::Snapshot {
             sender.pace(Pacer::new(&self.pacers));
         }
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
@@ -191,8 +179,8 @@ impl Shared {
         })))
     }
 
-    /// Connects to a peer and announces `purpose`. Returns `None` if the peer does not know that purpose.
-    async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
+    /// Connects to a peer and announces `purpose`.
+    async fn open(&self, address: &str, purpose: Purpose) -> Result<Box<dyn ByteStream>, PeerError> {
         let exchange = async {
             let mut socket = self.connector.connect(address).await?;
             socket.write_all(&purpose.opening()).await?;
@@ -200,7 +188,7 @@ impl Shared {
             socket.read_exact(&mut response).await?;
             Ok((response == purpose.opening()).then_some(socket))
         };
-        exchange.await.map_err(|error| unreachable(&error))
+        exchange.await.map_err(|error| unreachable(&error))?.ok_or(PeerError::Incompatible)
     }
 
     /// Takes an idle connection that is still open from the pool.

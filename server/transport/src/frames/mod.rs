@@ -44,31 +44,22 @@ enum Purpose {
     Calls,
     /// One bidirectional stream of messages, which has the connection to itself.
     Stream(StreamKind),
-    /// One stream in frame format 1, which has no keepalives. Peers of release 0.2.0 open such streams.
-    StreamWithoutKeepalives(StreamKind),
 }
 
 impl Purpose {
-    const ALL: [Purpose; 7] = [
+    const ALL: [Purpose; 4] = [
         Purpose::Calls,
         Purpose::Stream(StreamKind::Append),
         Purpose::Stream(StreamKind::Propose),
         Purpose::Stream(StreamKind::Snapshot),
-        Purpose::StreamWithoutKeepalives(StreamKind::Append),
-        Purpose::StreamWithoutKeepalives(StreamKind::Propose),
-        Purpose::StreamWithoutKeepalives(StreamKind::Snapshot),
     ];
 
     fn opening(self) -> [u8; OPENING_BYTES] {
-        let letter = |kind| match kind {
-            StreamKind::Append => b'a',
-            StreamKind::Propose => b'p',
-            StreamKind::Snapshot => b's',
-        };
         let purpose = match self {
             Purpose::Calls => b'c',
-            Purpose::Stream(kind) => letter(kind).to_ascii_uppercase(),
-            Purpose::StreamWithoutKeepalives(kind) => letter(kind),
+            Purpose::Stream(StreamKind::Append) => b'A',
+            Purpose::Stream(StreamKind::Propose) => b'P',
+            Purpose::Stream(StreamKind::Snapshot) => b'S',
         };
         let mut opening = [purpose; OPENING_BYTES];
         opening[..MAGIC.len()].copy_from_slice(MAGIC);

@@ -41,8 +41,7 @@ pub async fn serve_connection<S: ByteStream>(
         socket.write_all(&opening).await?;
         match purpose {
             Purpose::Calls => serve_calls(Framed::new(socket, Codec::new()), switch).await,
-            Purpose::Stream(kind) => serve_stream(socket, kind, Some(STREAM_TIMEOUT), switch).await,
-            Purpose::StreamWithoutKeepalives(kind) => serve_stream(socket, kind, None, switch).await,
+            Purpose::Stream(kind) => serve_stream(socket, kind, switch).await,
         }
     };
     if let Err(error) = served.await {
@@ -75,12 +74,7 @@ async fn serve_calls(mut calls: Framed<impl ByteStream, Codec>, switch: &PeerSwi
     }
 }
 
-async fn serve_stream(
-    socket: impl ByteStream,
-    kind: StreamKind,
-    timeout: Option<Duration>,
-    switch: &PeerSwitch,
-) -> io::Result<()> {
+async fn serve_stream(socket: impl ByteStream, kind: StreamKind, switch: &PeerSwitch) -> io::Result<()> {
     let handler = match switch.current() {
         Ok(handler) => handler,
         Err(error) => return Framed::new(socket, Codec::new()).send(Frame::Failed(error)).await,
@@ -88,7 +82,7 @@ async fn serve_stream(
     let notified = handler.clone();
     let on_partial_message = Box::new(move || notified.message_arriving(kind));
     let (requests, mut sender) =
-        split(socket, Options { timeout, counters: Arc::default(), on_partial_message });
+        split(socket, Options { timeout: STREAM_TIMEOUT, counters: Arc::default(), on_partial_message });
     if kind == StreamKind::Snapshot {
         sender.acknowledge_promptly();
     }

@@ -78,9 +78,8 @@ impl Positions {
 
 /// The settings of one side of a stream.
 pub(super) struct Options {
-    /// The stream fails if the peer sends nothing for this long. `None` disables both the timeout and
-    /// keepalives, for peers of release 0.2.0, which send no keepalives.
-    pub timeout: Option<Duration>,
+    /// The stream fails if the peer sends nothing for this long.
+    pub timeout: Duration,
     pub counters: Arc<Counters>,
     /// Called whenever bytes arrive that do not yet complete a message.
     pub on_partial_message: Box<dyn Fn() + Send>,
@@ -98,7 +97,7 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
     counters.sent.store(counters.get().acknowledged, Ordering::Relaxed);
     let sender = Sender {
         frames: FramedWrite::new(writer, Codec::new()),
-        keepalive: options.timeout.map(|_| Period::start()),
+        keepalive: Period::start(),
         counters,
         positions: positions.clone(),
         reported: None,
@@ -113,7 +112,6 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
         complete_bytes: 0,
         partial_bytes: 0,
         positions,
-        has_keepalive: false,
         has_ended: false,
     };
     (receiver, sender)
@@ -147,16 +145,10 @@ pub(super) struct Receiver<R> {
     complete_bytes: u64,
     partial_bytes: usize,
     positions: Arc<Positions>,
-    has_keepalive: bool,
     has_ended: bool,
 }
 
 impl<R: AsyncRead + Unpin> Receiver<R> {
-    /// Returns whether a keepalive has arrived.
-    pub(super) fn has_keepalive(&self) -> bool {
-        self.has_keepalive
-    }
-
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
         while let Poll::Ready(frame) = self.frames.poll_next_unpin(context) {
             (self.idle_periods, self.partial_bytes) = (0, 0);
@@ -167,7 +159,6 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
                     Some(Ok(message))
                 }
                 Some(Ok(Frame::Keepalive { received })) => {
-                    self.has_keepalive = true;
                     let new = self.positions.acknowledge(received);
                     self.options.counters.acknowledged.fetch_add(new, Ordering::Relaxed);
                     continue;
@@ -192,8 +183,10 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
     }
 
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<PeerError> {
-        let timeout = self.options.timeout.filter(|_| !is_injected(InjectedBug::NoPeerIdleTimeout));
-        let Some(timeout) = timeout else { return Poll::Pending };
+        if is_injected(InjectedBug::NoPeerIdleTimeout) {
+            return Poll::Pending;
+        }
+        let timeout = self.options.timeout;
         while self.period.has_elapsed(context) {
             self.idle_periods += 1;
             if KEEPALIVE * self.idle_periods >= timeout {
@@ -220,7 +213,7 @@ impl<R: AsyncRead + Unpin> Stream for Receiver<R> {
 /// The sending half of a stream.
 pub(super) struct Sender<W> {
     frames: FramedWrite<W, Codec>,
-    keepalive: Option<Period>,
+    keepalive: Period,
     counters: Arc<Counters>,
     positions: Arc<Positions>,
     /// The position in the last keepalive.
@@ -276,7 +269,7 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
     }
 
     fn due_keepalive(&mut self, context: &mut Context<'_>) -> Option<Frame> {
-        let has_elapsed = self.keepalive.as_mut()?.has_elapsed(context);
+        let has_elapsed = self.keepalive.has_elapsed(context);
         if self.acknowledges_promptly {
             self.positions.sender.register(context.waker());
         }
@@ -324,11 +317,8 @@ mod tests {
         messages: Vec<Bytes>,
     ) -> (Receiver<ReadHalf<DuplexStream>>, Arc<Counters>, TaskGuard) {
         let counters = Arc::new(Counters::default());
-        let options = Options {
-            timeout: Some(TIMEOUT),
-            counters: counters.clone(),
-            on_partial_message: Box::new(|| {}),
-        };
+        let options =
+            Options { timeout: TIMEOUT, counters: counters.clone(), on_partial_message: Box::new(|| {}) };
         let (receiver, sender) = split(socket, options);
         let frames = stream::iter(messages).map(Frame::Message).chain(stream::pending());
         (receiver, counters, TaskGuard::spawn("sender", sender.send_all(frames).map(drop)))

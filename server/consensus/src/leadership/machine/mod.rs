@@ -79,7 +79,6 @@ pub(crate) struct Machine {
     avoids_leadership: bool,
     is_retired: bool,
     is_repairing: bool,
-    is_resuming: bool,
     /// The votes that wait for this member's disk. That delay is its own, and no reason to suspect another member.
     pending_votes: u32,
     /// The reason for this member's latest or next candidacy.
@@ -225,11 +224,7 @@ impl Machine {
                 }
             }
             Event::AvoidLeadership => self.avoids_leadership = true,
-            Event::Repairing(is_repairing) => {
-                self.is_repairing = is_repairing;
-                self.is_resuming = false;
-            }
-            Event::Resuming => self.is_resuming = true,
+            Event::Repairing(is_repairing) => self.is_repairing = is_repairing,
             Event::Retire => self.is_retired = true,
         }
         debug_assert!(self.ballot >= earlier_ballot, "a ballot never falls");
@@ -366,7 +361,7 @@ impl Machine {
 
     /// Returns whether this member may vote for a candidate, or confirm a leader.
     pub fn may_vote(&self) -> bool {
-        !self.is_repairing || self.is_resuming || is_injected(InjectedBug::DamagedMemberVotes)
+        !self.is_repairing || is_injected(InjectedBug::DamagedMemberVotes)
     }
 
     /// Returns why this member is suspended, if it is.

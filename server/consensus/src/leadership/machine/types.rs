@@ -185,9 +185,6 @@ pub(crate) enum Event {
     AvoidLeadership,
     /// This member may lack entries that it has acknowledged (`true`), or has them again (`false`).
     Repairing(bool),
-    /// This member is under repair, but knows which candidates have every entry that it has acknowledged. It votes for
-    /// those, and still does not campaign.
-    Resuming,
     /// This member is about to stop.
     Retire,
 }

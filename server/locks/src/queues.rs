@@ -1,0 +1,83 @@
+//! Finds the contender that a waiter must wait for, at a cost that does not grow with the lock's queue.
+//!
+//! Other recipes name their contenders differently, so only the whole queue shows who is first. But no contender joins
+//! in front of another. One listing therefore serves all of this member's waiters that it contains.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_core::access::acl::Identity;
+use quorate_core::error::Error;
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::CONTENDER;
+use quorate_core::operations::contenders;
+use quorate_core::operations::reply::children_or_empty;
+use quorate_core::operations::request::{ChildFields, ReadRequest};
+use quorate_core::state::{Caller, State};
+use quorate_core::tree::path::join;
+use quorate_runtime::weak_table::WeakTable;
+
+use super::contenders::Contender;
+
+/// How many numbers below its own a new waiter tries before it lists the whole queue.
+const NEIGHBOURS: u32 = 16;
+
+/// The queues of the locks that have a waiter on this member.
+#[derive(Debug, Default)]
+pub(crate) struct LockQueues(WeakTable<String, LockQueue>);
+
+#[derive(Debug, Default)]
+pub(super) struct LockQueue(Mutex<Listing>);
+
+#[derive(Debug, Default)]
+struct Listing {
+    zxid: Zxid,
+    /// The numbers and names of the contenders at `zxid`. Some may have left since.
+    contenders: BTreeSet<(u32, String)>,
+}
+
+impl LockQueues {
+    /// Returns the queue of the lock at `path`. Its listing is shared for as long as a waiter keeps the result.
+    pub(super) fn of(&self, path: &str) -> Arc<LockQueue> {
+        self.0.get_or_create(path.into(), LockQueue::default)
+    }
+}
+
+impl LockQueue {
+    /// Returns the path of a contender shortly before `own`, or `None` if there is none. Ignores ACLs and roles.
+    pub(super) fn predecessor(&self, state: &State, own: &Contender) -> Result<Option<String>, Error> {
+        if state.child_count(&own.lock) <= 1 {
+            return Ok(None);
+        }
+        let mut listing = self.0.lock();
+        // A listing from before `own` joined may lack its predecessor.
+        if listing.zxid < own.token {
+            let numbers = (own.number.saturating_sub(NEIGHBOURS)..own.number).rev();
+            let mut neighbours = numbers.map(|number| join(&own.lock, &format!("{CONTENDER}{number:010}")));
+            if let Some(path) = neighbours.find(|path| state.peek(path).is_some()) {
+                return Ok(Some(path));
+            }
+            *listing = Listing::read(state, &own.lock)?;
+        }
+        while let Some(earlier) = listing.contenders.range(..(own.number, String::new())).next_back().cloned()
+        {
+            let path = join(&own.lock, &earlier.1);
+            if state.peek(&path).is_some() {
+                return Ok(Some(path));
+            }
+            listing.contenders.remove(&earlier);
+        }
+        Ok(None)
+    }
+}
+
+impl Listing {
+    fn read(state: &State, lock: &str) -> Result<Listing, Error> {
+        let superuser = Caller { identities: &[Identity::superuser()], session: None };
+        let children =
+            children_or_empty(state.read(&ReadRequest::list(lock, ChildFields::NAME), &superuser))?;
+        let queue = contenders::in_order(children.into_iter().map(|child| child.name), |name| name);
+        Ok(Listing { zxid: state.zxid(), contenders: queue.into_iter().collect() })
+    }
+}
