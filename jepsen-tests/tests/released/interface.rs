@@ -178,7 +178,10 @@ fn assert_metrics_compatible(page: &str) {
 /// address appears in the znode `/zookeeper/config`.
 async fn fresh(quorate: &Path) -> Result<Cluster, RunError> {
     let file = released(LAST, "quorate.default.toml").display().to_string();
-    let cluster = Cluster::start(Options::members(1).flag("--config", file)).await?;
+    // The responses were recorded without a configuration file, whereas the default file restricts administration
+    // to roles.
+    let cluster =
+        Cluster::start(Options::members(1).flag("--config", file).flag("--admin-access", "anyone")).await?;
     let started = Instant::now();
     let arguments = ["get".to_owned(), "/zookeeper/config".to_owned()];
     loop {
