@@ -3,10 +3,11 @@
 //! The file is readable only by its owner, because snapshots contain ACL-protected data and session
 //! passwords.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use tempfile::{Builder, NamedTempFile, TempPath};
 
 use crate::{Error, Result};
 
@@ -17,9 +18,8 @@ const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// A temporary file that is removed on drop unless it was finished.
 pub struct PartialFile {
     pub file: File,
-    path: PathBuf,
+    path: TempPath,
     unsynced_bytes: usize,
-    is_done: bool,
 }
 
 impl PartialFile {
@@ -27,27 +27,29 @@ impl PartialFile {
     pub fn create(target: &Path) -> Result<PartialFile> {
         let name =
             target.file_name().ok_or_else(|| Error::usage("the path must name a file, not a directory"))?;
-        let mut partial = name.to_os_string();
-        partial.push(format!(".{}.partial", std::process::id()));
-        let path = target.with_file_name(partial);
+        let suffix = format!(".{}.partial", std::process::id());
+        let directory = target.parent().unwrap_or(Path::new("."));
         // Remove any temporary file left by an earlier process with the same pid. Ignore errors: if the file
-        // remains, `open` fails below.
-        let _ = std::fs::remove_file(&path);
-        // `create_new` avoids writing through a file or symlink that another user has planted.
-        match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path) {
-            Ok(file) => Ok(PartialFile { file, path, unsynced_bytes: 0, is_done: false }),
-            Err(error) => Err(Error::usage(format!("cannot write {}: {error}", path.display()))),
-        }
+        // remains, its creation fails below.
+        let _ = std::fs::remove_file(target.with_added_extension(&suffix[1..]));
+        PartialFile::new(Builder::new().prefix(name).rand_bytes(0).suffix(&suffix).tempfile_in(directory))
     }
 
     /// Creates a file in the temporary directory, and removes its name. Its contents, which may be plaintext, then
     /// disappear with the process, even if that is killed. It cannot be finished.
     #[cfg(feature = "s3")]
     pub fn unnamed() -> Result<PartialFile> {
-        let mut partial = PartialFile::create(&std::env::temp_dir().join("quorate-backup"))?;
+        let mut partial = PartialFile::new(NamedTempFile::new())?;
         std::fs::remove_file(&partial.path).map_err(|error| partial.failed(&error))?;
-        partial.is_done = true;
+        partial.path.disable_cleanup(true);
         Ok(partial)
+    }
+
+    fn new(created: std::io::Result<NamedTempFile>) -> Result<PartialFile> {
+        // The error names the file.
+        let created = created.map_err(|error| Error::usage(format!("cannot write a file: {error}")))?;
+        let (file, path) = created.into_parts();
+        Ok(PartialFile { file, path, unsynced_bytes: 0 })
     }
 
     /// Returns a handle that reads the file from its start.
@@ -82,10 +84,9 @@ impl PartialFile {
     }
 
     /// Syncs the file and renames it to `target`, replacing any existing file.
-    pub fn finish(mut self, target: &Path) -> Result {
-        let synced = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, target));
-        synced.map_err(|error| self.failed(&error))?;
-        self.is_done = true;
+    pub fn finish(self, target: &Path) -> Result {
+        self.file.sync_all().map_err(|error| self.failed(&error))?;
+        self.path.persist(target).map_err(|failure| write_error(&failure.path, &failure.error))?;
         sync_parent_directory(target);
         Ok(())
     }
@@ -94,31 +95,25 @@ impl PartialFile {
     pub fn finish_new(self, target: &Path) -> Result<bool> {
         // A failed sync is final. The kernel reports lost writes only once, so a second sync would succeed.
         self.file.sync_all().map_err(|error| self.failed(&error))?;
-        match std::fs::hard_link(&self.path, target) {
-            Ok(()) => {
-                sync_parent_directory(target);
-                Ok(true)
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
-            // Fall back to a rename on file systems without hard links.
-            Err(_) if !target.exists() => self.finish(target).map(|()| true),
-            Err(error) => Err(self.failed(&error)),
-        }
+        let persisted = match self.path.persist_noclobber(target) {
+            Err(failure) if failure.error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),
+            // Some file systems have neither an exclusive rename nor hard links.
+            Err(failure) if !target.exists() => failure.path.persist(target),
+            persisted => persisted,
+        };
+        persisted.map_err(|failure| write_error(&failure.path, &failure.error))?;
+        sync_parent_directory(target);
+        Ok(true)
     }
 
     /// Converts a write error into a failure that names the file.
     pub fn failed(&self, error: &std::io::Error) -> Error {
-        Error::other(format!("cannot write {}: {error}; nothing was saved", self.path.display()))
+        write_error(&self.path, error)
     }
 }
 
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        if !self.is_done {
-            // Best effort: a leftover file is recognisable by its `.partial` suffix.
-            let _ = std::fs::remove_file(&self.path);
-        }
-    }
+fn write_error(path: &Path, error: &std::io::Error) -> Error {
+    Error::other(format!("cannot write {}: {error}; nothing was saved", path.display()))
 }
 
 fn sync_parent_directory(file: &Path) {

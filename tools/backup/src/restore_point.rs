@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, UNIX_EPOCH};
 
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use quorate_core::id::Timestamp;
 use quorate_core::state::State;
 
@@ -23,8 +24,7 @@ pub enum RestorePoint {
 impl RestorePoint {
     /// Returns whether `text` is a time that names no zone, and is therefore taken as UTC.
     pub fn lacks_zone(text: &str) -> bool {
-        humantime::parse_rfc3339_weak(text.trim())
-            .is_ok_and(|_| !text.trim().ends_with('Z') && split_offset(text.trim()).is_none())
+        parse_time(text).is_some_and(|(_, offset)| offset.is_none())
     }
 
     /// Moves a restore time that falls just before one of the restorable `ranges` to the start of that range.
@@ -72,16 +72,16 @@ impl fmt::Display for RestorePoint {
     }
 }
 
-/// Splits a time that ends in `+02:00`, `-0530` or `+02` into the local time and the offset in milliseconds.
-fn split_offset(text: &str) -> Option<(&str, i64)> {
-    let (local, offset) = text.split_at(text.rfind(['+', '-']).filter(|at| text[..*at].contains(':'))?);
-    let digits = offset[1..].replacen(':', "", 1);
-    let (hours, minutes) =
-        digits.split_at_checked(2).filter(|(_, minutes)| matches!(minutes.len(), 0 | 2))?;
-    let (hours, minutes): (i64, i64) =
-        (hours.parse().ok()?, if minutes.is_empty() { 0 } else { minutes.parse().ok()? });
-    let sign = if offset.starts_with('-') { -1 } else { 1 };
-    (hours < 24 && minutes < 60).then_some((local, sign * (60 * hours + minutes) * 60_000))
+/// Parses a date with a time of day. Returns the milliseconds since the Unix epoch, and the offset if the text has one.
+fn parse_time(text: &str) -> Option<(i64, Option<Offset>)> {
+    // Git and other programs print a space before the offset.
+    let text = text.trim().replace(" +", "+").replace(" -", "-");
+    // A zone's name would need a database of zones.
+    let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
+    let offset = pieces.to_numeric_offset();
+    let zone = Some(offset.unwrap_or(Offset::UTC)).filter(|zone| zone.seconds().abs() < 24 * 3600)?;
+    let time = zone.to_timestamp(pieces.date().to_datetime(pieces.time()?)).ok()?;
+    Some((time.as_millisecond(), offset))
 }
 
 impl FromStr for RestorePoint {
@@ -92,11 +92,8 @@ impl FromStr for RestorePoint {
         if let Ok(zxid) = text.parse() {
             return Ok(RestorePoint::Zxid(zxid));
         }
-        let (local, offset_ms) = split_offset(text).unwrap_or((text, 0));
-        let time = humantime::parse_rfc3339_weak(local.trim_end())
-            .map_err(|_| "expected a UTC time (2026-01-31 13:05:00) or a zxid".to_owned())?;
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        Ok(RestorePoint::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX).saturating_sub(offset_ms)))
+        let (time, _) = parse_time(text).ok_or("expected a UTC time (2026-01-31 13:05:00) or a zxid")?;
+        Ok(RestorePoint::Time(time))
     }
 }
 
@@ -114,9 +111,19 @@ mod tests {
             assert_eq!((text.parse(), RestorePoint::lacks_zone(text)), (Ok(time), false), "{text}");
         }
         assert!(RestorePoint::lacks_zone("2026-01-31 13:05:00"));
+        assert!(!RestorePoint::lacks_zone("2026-01-31T13:05:00Z"));
+        assert_eq!("2026-01-31 13:05:00.0079".parse(), Ok(RestorePoint::Time(1_769_864_700_007)));
         assert_eq!("1234".parse(), Ok(RestorePoint::Zxid(1234)));
-        for text in ["", "yesterday", "31.01.2026", "2026-13-01 00:00:00", "-5", "2026-01-31 13:05:00+25:00"]
-        {
+        for text in [
+            "",
+            "yesterday",
+            "31.01.2026",
+            "2026-13-01 00:00:00",
+            "-5",
+            "2026-01-31",
+            "2026-01-31T13:05:00[Europe/Berlin]",
+            "2026-01-31 13:05:00+25:00",
+        ] {
             assert!(text.parse::<RestorePoint>().is_err(), "{text}");
         }
     }

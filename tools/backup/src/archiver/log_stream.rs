@@ -1,24 +1,15 @@
-//! The requests that the archiver sends to a single member: fetching its status, streaming its log,
-//! and checking that it still has a quorum.
-
-use std::time::Duration;
+//! The requests that the archiver sends to a single member: fetching its status, and streaming its log.
+//!
+//! The stream needs no check of its own. A stale member ends it, and a frozen one fails the connection's keepalive.
 
 use quorate::admin::Admin;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
 use quorate_proto::v1;
-use tokio::time::sleep;
 use tonic::Streaming;
 
 use crate::cluster::{read_error, respond};
 use crate::{Error, Result};
-
-/// How often `backup run` checks that the member streaming the log to it still has a quorum. A partitioned
-/// member of an older release keeps the stream open, so without this check the backup would silently stall.
-const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for the streaming member to confirm a quorum. It is longer than a leader election, so that an
-/// election does not cause a failover.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a member that has just confirmed a quorum, and its status.
 pub async fn current_status(cluster: &mut Admin) -> Result<(Connection, v1::StatusResponse)> {
@@ -40,19 +31,6 @@ pub async fn current_status(cluster: &mut Admin) -> Result<(Connection, v1::Stat
         }
         retries -= 1;
         cluster.abandon(&member);
-    }
-}
-
-/// Checks periodically that the member has a quorum. Returns the failure of the first check that does not
-/// succeed.
-pub async fn until_stale(member: &Connection) -> Error {
-    loop {
-        sleep(SYNC_INTERVAL).await;
-        match member.unless_stalled(SYNC_TIMEOUT, member.sync()).await {
-            Some(Ok(_)) => {}
-            Some(Err(status)) => return read_error(&status),
-            None => return Error::unavailable("the member that streams the log cannot confirm a quorum"),
-        }
     }
 }
 

@@ -41,7 +41,7 @@ use crate::{Error, Report, Result, now_ms};
 use continuity::{Tail, check_ids};
 use inspector::{Finding, Inspector};
 use inventory::{Condition, Inventory};
-use log_stream::{current_status, next_part, until_stale};
+use log_stream::{current_status, next_part};
 use pruning::Deleted;
 use snapshots::LastSnapshot;
 use survey::Survey;
@@ -401,7 +401,6 @@ impl<'a> Archiver<'a> {
             Err(failure) => return self.interrupted(&member, failure).await,
         };
         self.report.connected();
-        let mut stale = std::pin::pin!(until_stale(&member));
         loop {
             if !self.download.is_running() && self.is_snapshot_due() {
                 self.begin_snapshot();
@@ -429,7 +428,6 @@ impl<'a> Archiver<'a> {
                 taken = self.download.result() => self.finish_snapshot(taken?).await?,
                 finding = self.inspector.next() => self.act_on(finding?).await?,
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush().await?,
-                failure = &mut stale => return self.interrupted(&member, failure).await,
                 part = next_part(&mut parts), if !is_complete => match part {
                     Ok(part) => self.buffer_entries(part).await?,
                     Err(failure) => return self.interrupted(&member, failure).await,
@@ -490,11 +488,8 @@ impl<'a> Archiver<'a> {
 
     async fn buffer_entries(&mut self, part: v1::LogPart) -> Result {
         // A proxy or a reconnect may have taken this stream to another member than the one that was checked.
-        // Release 0.2.0 sends no ids.
-        if !part.cluster_id.is_empty() {
-            check_ids(&self.store.cluster(), &ClusterIds::new(&part.cluster_id, &part.unique_id))?;
-            self.store.record_unique_id(&part.unique_id).await?;
-        }
+        check_ids(&self.store.cluster(), &ClusterIds::new(&part.cluster_id, &part.unique_id))?;
+        self.store.record_unique_id(&part.unique_id).await?;
         self.tail.advance(&part);
         let pending = &mut self.pending;
         if pending.since.is_none() {
