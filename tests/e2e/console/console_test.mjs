@@ -193,6 +193,7 @@ async function upgrade(browser) {
   await page.getByText("You are ip:127.0.0.1").waitFor();
   grant("reader");
   await page.reload();
+  if (!JSON.parse(process.env.CAN_UPGRADE)) return page.close();
   const dialog = page.getByRole("dialog");
   const finish = async () => {
     await page.getByRole("button", { name: "Upgrade cluster version" }).click();

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from support import omissions
 from support.cluster import Cluster
 from support.tools import ROOT, call, require
 
@@ -23,7 +24,12 @@ def test_every_page_works_in_a_browser(cluster, stack, work):
     call("tar", "-xzf", ROOT / "jepsen-tests/released/0.1.0/members.tar.gz", "-C", old.directory, "stopped")
     (old.directory / "stopped").rename(old.directory / "1")
     stack.enter_context(old)
+    status = old.superuser("cluster", "status")
+    can_upgrade = status["rules_version"] < status["rules_version_known"]
+    if not can_upgrade:
+        omissions.record("skipped", "the console's upgrade button", "no cluster version is newer than the minimum")
     variables = {
+        "CAN_UPGRADE": json.dumps(can_upgrade),
         "CHROMIUM": shutil.which(browser),
         "QUORATE_ENDPOINTS": ",".join(cluster.endpoints),
         "MEMBER_PIDS": json.dumps([member.pid for member in cluster.processes]),

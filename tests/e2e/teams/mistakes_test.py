@@ -154,7 +154,6 @@ def test_auth_does_not_admit_workloads_with_the_same_subject(stack, work):
 
     for node, subject in (("/empty", "/"), ("/shared", "/O=SPIRE")):
         cart, ledger = workload("cart", subject), workload("ledger", subject)
-        cart("cluster upgrade").check_returncode()
         cart(f"create {node} secret --acl auth::cdrwa").check_returncode()
         assert (cart(f"get {node}").stdout, ledger(f"get {node}").returncode) == ("secret", 6)
     assert "tell clients apart" not in cart("cluster check").stdout

@@ -44,7 +44,6 @@ class Shared(Cluster):
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self.root.run("cluster", "upgrade")
         self.admin = self.user("ann")
         self.root.run("role", "grant", "admin", "token:ann")
         return self
