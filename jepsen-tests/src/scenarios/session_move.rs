@@ -70,10 +70,12 @@ pub async fn run() -> Result<Measured, Failure> {
         }
         Ok::<(), Failure>(())
     };
-    with_timeout("the watch to receive the whole sequence", listening).await??;
-    let zxids = with_timeout("the writer to finish", writing)
-        .await?
-        .map_err(|error| Failure::Broken(format!("the writer panicked: {error}")))??;
+    // A failed writer must not look like a watch that has lost its events.
+    let written = async {
+        Ok(writing.await.map_err(|error| Failure::Broken(format!("the writer panicked: {error}")))??)
+    };
+    let both = async { tokio::try_join!(listening, written) };
+    let ((), zxids) = with_timeout("the watch to receive the whole sequence", both).await??;
 
     let expected: Vec<u64> = (1..=2 * CHANGES).collect();
     let numbers: Vec<u64> = received.iter().map(|(number, _)| *number).collect();
