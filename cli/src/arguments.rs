@@ -73,7 +73,7 @@ pub struct GlobalArguments {
     #[arg(skip)]
     pub child_environment: Vec<(&'static str, String)>,
 
-    /// Whether an option or a variable has chosen the cluster, as opposed to a default.
+    /// Whether an option has chosen the cluster, as opposed to a variable or a default.
     #[arg(skip)]
     pub is_cluster_chosen: bool,
 }

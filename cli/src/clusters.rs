@@ -11,7 +11,7 @@
 //! tls_key = "prod/ann-key.pem"
 //! ```
 //! Command-line options override the file. So do environment variables, unless `--cluster` names the cluster: an
-//! explicit flag wins over the environment.
+//! explicit flag wins over the environment. Two variables that name different clusters are an error.
 
 use std::path::{Path, PathBuf};
 
@@ -23,26 +23,27 @@ use quorate::named_cluster::NamedCluster;
 use crate::arguments::GlobalArguments;
 use crate::failure::{Failure, Outcome};
 use crate::home::expand_home;
-use crate::output::Output;
 use crate::values::AuthArgument;
 
-/// Repeats `QUORATE_CLUSTER` if a parent command has set that only as a default.
+/// Repeats `QUORATE_CLUSTER` if a parent command has set that only as a default, or else the endpoints that the parent
+/// uses with that cluster.
 const INHERITED: &str = "QUORATE_INHERITED_CLUSTER";
 
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
+    select_cluster(global, given)?;
+    if is_flag(given, "tls_key") && global.tls.tls_cert.is_none() {
+        return Err(Failure::usage("--tls-key needs --tls-cert"));
+    }
+    Ok(())
+}
+
+fn select_cluster(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
     // A child that gives its own endpoints must not use the parent's TLS files there.
     if is_given(given, "endpoints") && !is_flag(given, "named_cluster") {
         global.cluster.take_if(|name| std::env::var(INHERITED).is_ok_and(|inherited| inherited == *name));
     }
-    global.is_cluster_chosen = global.cluster.is_some() || is_given(given, "endpoints");
-    if is_flag(given, "tls_key")
-        && global.tls.tls_cert.is_none()
-        && global.cluster.is_none()
-        && is_given(given, "endpoints")
-    {
-        Output::new(global.output).warn("ignoring --tls-key, which needs --tls-cert");
-    }
+    global.is_cluster_chosen = is_flag(given, "named_cluster") || is_flag(given, "endpoints");
     if is_flag(given, "gzip") && !is_flag(given, "zstd") {
         global.zstd = false;
     }
@@ -58,10 +59,12 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
         && overrides(given, "endpoints")
         && !is_flag(given, "endpoints")
         && global.endpoints != cluster.endpoints
+        && !std::env::var(INHERITED).is_ok_and(|inherited| inherited == global.endpoints.join(","))
     {
-        Output::new(global.output).warn(&format!(
-            "QUORATE_ENDPOINTS overrides the endpoints of QUORATE_CLUSTER={name}; unset it, or pass --cluster {name}"
-        ));
+        return Err(Failure::usage(format!(
+            "QUORATE_ENDPOINTS differs from the endpoints of QUORATE_CLUSTER={name}"
+        ))
+        .with_hint(format!("unset one of them, or pass --cluster {name}")));
     }
     // Other endpoints may be another cluster's, which must not get this credential.
     let auth_file =
@@ -104,7 +107,7 @@ fn child_environment(
     // The name lets a nested `quorate` read the settings that are not exported from the file.
     let mut environment = vec![("QUORATE_CLUSTER", name.clone())];
     let passes_endpoints = is_given(given, "endpoints");
-    environment.push((INHERITED, if passes_endpoints { String::new() } else { name.clone() }));
+    environment.push((INHERITED, if passes_endpoints { global.endpoints.join(",") } else { name.clone() }));
     // With either variable, a nested `quorate` would not take the credential from the file.
     let auth_file = auth_file.filter(|_| is_exported("endpoints") || is_exported("auth"));
     environment.extend(auth_file.map(|path| ("QUORATE_AUTH", format!("@{}", path.display()))));
@@ -207,7 +210,7 @@ mod tests {
         let given = command.try_get_matches_from("quorate --cluster prod get /a".split(' ')).expect("parses");
         let expected = [
             ("QUORATE_CLUSTER", "prod"),
-            (INHERITED, ""),
+            (INHERITED, "p:1,p:2"),
             ("QUORATE_ENDPOINTS", "p:1,p:2"),
             ("QUORATE_TLS_CERT", "/a/own.pem"),
             ("QUORATE_TLS_KEY", "/a/own.pem"),

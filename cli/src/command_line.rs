@@ -14,10 +14,11 @@ Exit codes:
   1  other error
   2  usage error: invalid argument, path or ACL
   3  not found
-  4  conflict: the node exists, has a different version or has children, or a guard failed
+  4  conflict: the node exists, has a different version or children, a guard failed, or the
+     command needs --force
   5  unavailable: no reachable member, no quorum, or session lost; a retry may succeed
-  6  denied: authentication failed or permission denied
-lock and elect exit with the status of the command that they run.";
+  6  denied: authentication failed or permission denied, also for a part of the result
+lock and elect exit with the status of the command that they run. A closed pipe gives 141.";
 
 /// Command-line client for the Quorate coordination service.
 #[derive(Debug, Parser)]
@@ -111,10 +112,11 @@ pub enum Command {
 /// Runs any command except `shell`, which calls this for each line.
 pub async fn run(command: Command, context: &mut Context) -> Outcome {
     context.api.chroot = command.chroot(&context.chroot)?;
-    match Box::pin(dispatch(command, context)).await {
+    let outcome = match Box::pin(dispatch(command, context)).await {
         Err(failure) => Err(crate::denial::explain(failure, context).await),
         Ok(()) => Ok(()),
-    }
+    };
+    context.output.finish(outcome)
 }
 
 impl Command {

@@ -55,17 +55,12 @@ impl Context {
         Ok(context)
     }
 
-    /// Returns whether `--gzip` or `--zstd` is set.
-    pub fn is_compressed(&self) -> bool {
-        self.global.gzip || self.global.zstd
-    }
-
     /// Returns the cluster's name in config.toml if `--cluster` has selected it, and otherwise its first endpoint.
     pub fn cluster_label(&self) -> &str {
         self.global.cluster.as_ref().or(self.global.endpoints.first()).map_or("", String::as_str)
     }
 
-    /// Returns whether an option or a variable has chosen the cluster.
+    /// Returns whether an option has chosen the cluster.
     pub fn is_cluster_chosen(&self) -> bool {
         self.global.is_cluster_chosen
     }

@@ -17,10 +17,12 @@ mod commands;
 mod context;
 mod decoding;
 mod denial;
+mod empty_names;
 mod equivalents;
 mod help;
 mod home;
 pub mod parsers;
+mod process_title;
 mod ranking;
 mod shell;
 mod walk;
@@ -43,20 +45,25 @@ pub fn run() -> ExitCode {
         supervisor::run();
         return ExitCode::SUCCESS;
     }
-    let parse =
-        |command: clap::Command| command.try_get_matches_from(rewrite_remote_options(std::env::args_os()));
-    let given = parse(Arguments::command()).or_else(|error| match error.kind() {
+    let parse = |command: &mut clap::Command| {
+        command.try_get_matches_from_mut(rewrite_remote_options(std::env::args_os()))
+    };
+    let mut root = Arguments::command();
+    let given = parse(&mut root).or_else(|error| match error.kind() {
         // Arranging the help takes time, which other commands should not pay.
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            parse(help::arrange(Arguments::command()))
+            parse(&mut help::arrange(Arguments::command()))
         }
         _ => Err(error),
     });
     let given = given.unwrap_or_else(|error| exit_with_clap_error(&error));
     let mut arguments =
         Arguments::from_arg_matches(&given).unwrap_or_else(|error| exit_with_clap_error(&error));
+    // Without /proc, the arguments cannot be changed.
+    let _ = process_title::hide_credentials();
     let format = arguments.global.output;
-    if let Err(failure) = clusters::apply_config_file(&mut arguments.global, &given) {
+    let checked = empty_names::check(&root, &given);
+    if let Err(failure) = checked.and_then(|()| clusters::apply_config_file(&mut arguments.global, &given)) {
         return failure.report(format);
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -69,7 +76,8 @@ pub fn run() -> ExitCode {
     let outcome = runtime.block_on(async {
         // These commands create and diagnose the files that a context would load.
         if let Command::Tls(command) = arguments.command {
-            return commands::tls::run(command, &arguments.global.tls, &output::Output::new(format));
+            let output = output::Output::new(format);
+            return output.finish(commands::tls::run(command, &arguments.global.tls, &output));
         }
         let mut context = Context::new(&arguments.global)?;
         let outcome = match arguments.command {

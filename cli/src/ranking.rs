@@ -58,7 +58,7 @@ impl<T> Ranking<T> {
 
     /// Returns whether further nodes cannot change the result.
     pub fn is_full(&self) -> bool {
-        self.is_streaming() && self.count > self.limit
+        self.is_streaming() && self.has_more()
     }
 
     /// Returns the items that [`Ranking::offer`] has held back.
@@ -67,9 +67,14 @@ impl<T> Ranking<T> {
         self.held.drain(..).map(|(_, _, item)| item)
     }
 
+    /// Returns whether the limit has left nodes out.
+    pub fn has_more(&self) -> bool {
+        self.count > self.limit
+    }
+
     /// Says so if the limit has left nodes out.
     pub fn note_omitted(&self, output: &Output) {
-        if self.count > self.limit {
+        if self.has_more() {
             output.note("more nodes are not shown; see --limit");
         }
     }

@@ -151,9 +151,9 @@ def store_nodes(member: Member) -> None:
     do("config", "rollback", "app.timeouts", "--to", "1")
     policy = "--balancing ring-hash --split v1=90,v2=10 --retries 100:5:3 --ring-points 1024:4096 --rate-limit 100:20"
     do("service", "policy", "orders", *policy.split())
-    persistent = "--port 8080 --lasting --weight 3 --zone a --region r --meta k=v --release v1 --protocol http"
+    persistent = "--port 8080 --persistent --weight 3 --zone a --region r --meta k=v --release v1 --protocol http"
     do("service", "register", "orders", "orders-1", *persistent.split())
-    do("service", "register", "orders", "orders-2", "--port", "grpc=8081", "--lasting", "--priority", "1")
+    do("service", "register", "orders", "orders-2", "--port", "grpc=8081", "--persistent", "--priority", "1")
     do("service", "maintenance", "orders", "orders-2")
     do("service", "export", "orders", "--to", "east")
     do("config", "export", "app.timeouts", "--to", "east")
@@ -277,8 +277,8 @@ FRESH: list[list[str] | tuple[list[str], str]] = [
     ["lock", "/lock", "--", "sh", "-c", "exit 9"],
     ["lock", "/lock", "--wait", "60s", "--session-timeout", "30s", "--data", "me", "--", "echo", "held"],
     ["elect", "/election", "--", "echo", "leads"],
-    ["service", "register", "s", "s-1", "--port", "80", "--lasting"],
-    ["service", "register", "s", "s-2", "--port", "80", "--lasting", "--address", "10.0.0.2"],
+    ["service", "register", "s", "s-1", "--port", "80", "--persistent"],
+    ["service", "register", "s", "s-2", "--port", "80", "--persistent", "--address", "10.0.0.2"],
     ["service", "list"],
     ["service", "show", "s"],
     ["service", "show", "none"],

@@ -97,13 +97,17 @@ pub fn run(file: Option<&Path>, zoo_cfg: Option<&Path>, given: &Unparsed) -> Res
         problems.push(format!("{}: {message}", value.source));
         rejected.push(&value.key);
     }
-    warnings.extend(unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())));
+    for unknown in unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
+        match unknown.is_misspelt() {
+            true => problems.push(unknown.to_string()),
+            false => warnings.push(format!("ignoring the {unknown}")),
+        }
+    }
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     if !problems.is_empty() {
         return Err(ConfigError::Check(problems).into());
     }
-    print_output("The configuration is valid.\n");
-    Ok(())
+    print_output("The configuration is valid.\n")
 }
 
 fn keys() -> Command {
@@ -191,6 +195,11 @@ fn validate(
     }
     let mut config = in_place::recorded::into_config(settings)?;
     check_addresses(&config, warnings)?;
+    warnings.extend(config.restrictive_defaults());
+    // A rejected value is left out, and may have been the missing choice.
+    if rejected.iter().all(|key| !key.contains("tls") && *key != "zookeeper_required_auth") {
+        config.check_exposure()?;
+    }
     if config.replica.data_dir != nowhere {
         in_place::admit_start(&config)?;
         check_writable(&config.replica.data_dir, warnings)?;

@@ -173,6 +173,8 @@ pub fn run(options: Options) -> Result<(), ServerError> {
             data_dir: Some(directory.join(format!("member-{index}"))),
             initial_cluster: Some(initial_members.clone()),
             cluster_name: Some(CLUSTER.into()),
+            // Only this machine reaches the ports.
+            admin_access: Some(AdminAccess::Anyone),
             client_listen: Some(at(client)),
             peer_listen: Some(format!("127.0.0.1:{peer}")),
             http_listen: Some(at(http)),
@@ -224,7 +226,8 @@ pub fn run(options: Options) -> Result<(), ServerError> {
             all = try_join_all(readies) => if all.is_ok() {
                 let note = if data_dir.is_none() { "  (deleted on exit; use --data-dir DIR to keep data)" } else { "" };
                 let data = format!("{}{note}", directory.display());
-                print_output(&banner(members, first_ports, &data, &quorate_command(), certificates.as_ref()));
+                // The cluster is of use without its banner.
+                let _ = print_output(&banner(members, first_ports, &data, &quorate_command(), certificates.as_ref()));
                 stop.await;
             },
             () = &mut stop => {}

@@ -52,6 +52,9 @@ pub enum ServerError {
     /// The temporary data directory for `quorated dev` cannot be created.
     #[error("cannot create a temporary directory: {0}; specify a directory with --data-dir")]
     TempDirectory(std::io::Error),
+    /// Standard output is closed or full.
+    #[error("the command has finished, but cannot print its result: {0}")]
+    Output(std::io::Error),
     /// The audit log cannot be opened.
     #[error("cannot open audit_log = {path:?}: {source}")]
     Audit {

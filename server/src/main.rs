@@ -124,12 +124,12 @@ fn main() -> ExitCode {
             check::run(config.as_deref(), zoo_cfg.as_deref(), &settings)
         }
         Command::CheckMigration { zoo_cfg, settings } => {
-            in_place::check::run(&zoo_cfg, *settings).map(|json| print_output(&json)).map_err(Into::into)
+            in_place::check::run(&zoo_cfg, *settings).map_err(Into::into).and_then(|json| print_output(&json))
         }
         Command::FinishMigration { zoo_cfg, options, settings } => {
             in_place::finish::run(&zoo_cfg, &options, *settings)
-                .map(|json| print_output(&json))
                 .map_err(Into::into)
+                .and_then(|json| print_output(&json))
         }
         Command::Restore { snapshot, options } => restore::run(&snapshot, options),
         Command::Recover { from, dry_run, options } => recovery::run(&from, dry_run, options),
@@ -139,10 +139,7 @@ fn main() -> ExitCode {
                 Err(error) => Err(error),
             }
         }
-        Command::Config { .. } => {
-            print_output(DEFAULT_FILE);
-            Ok(())
-        }
+        Command::Config { .. } => print_output(DEFAULT_FILE),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -11,7 +11,6 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::log_queue::LogQueue;
 use quorate_runtime::logging;
 use quorate_runtime::traces::Traces;
-use quorate_transport::security::AdminAccess;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -55,17 +54,11 @@ pub fn run(
         tracing::warn!("{warning}");
     }
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for warning in quorate_config::unknown_variables(variables) {
-        tracing::warn!("{warning}");
+    for unknown in quorate_config::unknown_variables(variables) {
+        tracing::warn!("ignoring the {unknown}");
     }
     let mut config = in_place::configure(settings).inspect_err(|_| log.drain())?;
     config.tls.reloads_on_hangup = true;
-    let denies = config.denies_by_default || config.initial_access.denies_by_default == Some(true);
-    if config.admin_access == AdminAccess::Anyone && !denies {
-        tracing::warn!(
-            "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
-        );
-    }
     let late_stop = stop_signal();
     drop(entered);
     let outcome = runtime.block_on(async {

@@ -44,7 +44,6 @@ pub fn run(from: &Path, is_dry_run: bool, options: Options) -> Result<(), Server
         true => print_output(&format!("{}\n", document(&log_end, made))),
         false => print_output(&to_text(&log_end, made)),
     }
-    Ok(())
 }
 
 fn existing_ancestor(path: &Path) -> Option<PathBuf> {

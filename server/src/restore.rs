@@ -41,8 +41,7 @@ pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
             "data_dir": config.replica.data_dir.to_string_lossy(), "member": member.0,
             "znodes": restored.znodes, "zxid": restored.zxid, "time_ms": restored.time.0,
         });
-        print_output(&format!("{document}\n"));
-        return Ok(());
+        return print_output(&format!("{document}\n"));
     }
     // A drill may have left an older snapshot under the same name.
     let age_ms = Environment::system().wall_clock().0 - restored.time.0;
@@ -54,8 +53,7 @@ pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
         restored.time.in_utc(),
         duration(age_ms.try_into().unwrap_or(0)),
         next_steps(&config),
-    ));
-    Ok(())
+    ))
 }
 
 /// Returns how to make a cluster of a member that was just restored or recovered.

@@ -41,7 +41,7 @@ pub fn run(
     match json {
         true => print_output(&format!("{}\n", document(&report, &directory))),
         false => print_output(&to_text(&report, &directory)),
-    }
+    }?;
     Ok(if is_intact(&report) { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) })
 }
 

@@ -51,7 +51,7 @@ pub async fn run(command: AclCommand, context: &mut Context) -> Outcome {
     match command {
         AclCommand::Get { path } => get(context, path).await,
         AclCommand::Set { path, entries, version } => {
-            let path = changed_path::check(&path, context)?;
+            changed_path::check(&path)?;
             set(context, path, AclArgument::join(entries), version).await
         }
     }

@@ -7,7 +7,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::create::create_parents;
-use super::ls::below;
+use super::ls::{below, readable_below};
 use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -190,7 +190,7 @@ async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let values: Vec<ValueJson> = below(context, ROOT, true)
+    let values: Vec<ValueJson> = readable_below(context, ROOT, true)
         .await?
         .into_iter()
         .map(|child| {
@@ -217,7 +217,7 @@ async fn list(context: &mut Context) -> Outcome {
 }
 
 async fn history(context: &mut Context, name: &str) -> Outcome {
-    let revisions_kept = below(context, &configuration::path(name)?, true).await?;
+    let revisions_kept = readable_below(context, &configuration::path(name)?, true).await?;
     if revisions_kept.is_empty() {
         return Err(Failure::not_found(format!("no such configuration value: {name}")));
     }

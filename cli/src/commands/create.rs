@@ -65,16 +65,16 @@ pub fn mode(ephemeral: bool, sequential: bool, container: bool, ttl: Option<Dura
 
 pub async fn run(arguments: CreateArguments, context: &mut Context) -> Outcome {
     let CreateArguments { path, data, ephemeral, sequential, container, ttl, parents, acl } = arguments;
-    let Ok(path) = if sequential { Ok(path) } else { crate::values::parse_node_path(&path) };
     if sequential && path == "/" && context.api.path("/") != "/" {
         return Err(Failure::usage(
             "a sequential node directly below a chroot needs a prefix, such as /job-",
         ));
     }
     let data = data.given().map(DataArgument::read).transpose()?;
-    // The input may belong to a loop around this command, so it is neither read nor an error.
     if data.is_none() && !context.is_shell && has_piped_input() {
-        context.output.warn(&format!("ignoring standard input; to store it, use: create {path} -"));
+        return Err(Failure::usage("standard input has data, which the node would not get").with_hint(
+            format!("to store it, write `create {path} -`; for a node without data, add </dev/null"),
+        ));
     }
     let mode = mode(ephemeral, sequential, container, ttl);
     let acl = if acl.is_empty() { AclEntry::open() } else { AclArgument::join(acl) };

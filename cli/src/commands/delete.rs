@@ -53,7 +53,7 @@ impl DeleteArguments {
 
 pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
     let DeleteArguments { path, version, recursive, limit, dry_run } = arguments;
-    let path = changed_path::check(&path, context)?;
+    changed_path::check(&path)?;
     let request = v1::DeleteRequest {
         path: path.clone(),
         version,
@@ -72,14 +72,15 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
             let mut parts = BatchDelete { bar: context.output.progress(bar), count: 0, zxid: 0 };
             let deleted = parts.subtree(context, &path).await;
             parts.bar.finish_and_clear();
-            if parts.count > 0 && deleted.is_err() {
-                context.output.warn(&format!(
-                    "the deletion is incomplete: {} nodes below {path} were already deleted",
-                    parts.count
-                ));
-            }
-            deleted?;
+            deleted.map_err(|failure| match parts.count {
+                0 => failure,
+                count => failure.after(&format!("{count} nodes below {path} were already deleted")),
+            })?;
             (parts.count, parts.zxid)
+        }
+        // The cluster names only the root.
+        Err(failure) if recursive && failure.is(ErrorKind::NoAuth) => {
+            return Err(find_denial(context, &path).await.unwrap_or(failure));
         }
         response => response?,
     };
@@ -88,6 +89,17 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
         1 => format!("deleted {}", document.path),
         count => format!("deleted {} ({count} nodes)", document.path),
     })
+}
+
+/// Returns the denial of the first descendant that the caller may not read, if there is one.
+async fn find_denial(context: &mut Context, path: &str) -> Option<Failure> {
+    let mut walk = Walk::start(context, path, usize::MAX, false).await.ok()?;
+    loop {
+        let visit = walk.next(context).await.ok()??;
+        if visit.is_denied {
+            return Some(Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path));
+        }
+    }
 }
 
 /// Shows what a request would delete, or fails as it would. Also fails if it cannot count a subtree.

@@ -11,7 +11,7 @@ use quorate_migrate::mirror::Connection;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{DENIED, Outcome};
 use crate::output::human::size;
 use crate::output::listing::Listing;
 use crate::output::table::{Cell, Table};
@@ -20,7 +20,7 @@ use crate::walk::Walk;
 
 /// List the largest subtrees of a node, by the memory that they take in a member.
 ///
-/// Subtrees that you may not read are named on standard error, and count as one node.
+/// A subtree that you may not read counts as one node, and makes the exit code 6.
 #[derive(Args, Debug)]
 pub struct DuArguments {
     /// Path of the subtree's root.
@@ -108,15 +108,16 @@ pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
             tally.add(&visit.path, visit.node.stat.map_or(0, |stat| stat.data_length.unsigned_abs().into()));
             unlisted -= 1;
             if visit.is_denied {
-                listing.warn_denied(&visit.path);
+                listing.omit_denied(&visit.path);
             } else {
                 unlisted += i64::from(visit.children());
             }
         }
         if unlisted > 0 {
-            context
-                .output
-                .warn("some nodes were deleted meanwhile, or are hidden from you; the role admin sees all");
+            listing.omit(
+                DENIED,
+                "some nodes were deleted meanwhile, or are hidden from you; the role admin sees all",
+            );
         }
     }
     drop(listing);

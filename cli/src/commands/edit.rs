@@ -14,7 +14,7 @@ use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::job::Signals;
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// Edit a node's data in $VISUAL or $EDITOR.
 ///
@@ -23,7 +23,7 @@ use crate::values::parse_required_path;
 #[derive(Args, Debug)]
 pub struct EditArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
 }
 
@@ -45,10 +45,16 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
         std::process::id(),
         quorate_backup::now_ms()
     ));
-    std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file)?.write_all(&old)?;
-
+    let failed =
+        |error: std::io::Error| Failure::other(format!("{}: {error}; nothing was saved", file.display()));
+    let mut opened =
+        std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file).map_err(failed)?;
+    if let Err(error) = opened.write_all(&old) {
+        std::fs::remove_file(&file).map_err(failed)?;
+        return Err(failed(error));
+    }
     let edited = run_editor(&file).await;
-    let mut new = std::fs::read(&file)?;
+    let mut new = std::fs::read(&file).map_err(failed)?;
     if !old.ends_with(b"\n") && new.pop_if(|last| *last == b'\n').is_some() && !old.ends_with(b"\r") {
         new.pop_if(|last| *last == b'\r');
     }

@@ -7,8 +7,7 @@ use super::lock::{RunArguments, close, contend, loss};
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::fence::Fence;
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// Campaign in a leader election and run a command while leader.
 ///
@@ -19,7 +18,7 @@ use crate::values::parse_required_path;
 #[derive(Args, Debug)]
 pub struct ElectArguments {
     /// Path of the election node. Created if it does not exist.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
     #[command(flatten)]
     run: RunArguments,
@@ -44,9 +43,7 @@ pub async fn run(arguments: ElectArguments, context: &mut Context) -> Outcome {
         ("QUORATE_ELECTION_PATH", path.clone()),
     ]);
     let lost = async { loss(&format!("the leadership of {path}"), &leadership.lost().await) };
-    let fence = Fence::new(&client, &context.output);
-    let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
-    let outcome = outcome.map_err(|failure| super::lock::with_cause(failure, &client));
+    let outcome = run.supervise(context, &client, &environment, lost).await;
     drop(leadership);
     close(context, client).await;
     outcome

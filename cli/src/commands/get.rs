@@ -17,7 +17,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::output::human::{block, size};
 use crate::output::json::{DataJson, NodeJson};
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// How much of a binary value a terminal gets without an option.
 const BINARY_BYTES_MAX: usize = 256;
@@ -32,7 +32,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 #[derive(Args, Debug)]
 pub struct GetArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Print the raw bytes, even to a terminal.
     #[arg(long, conflicts_with_all = ["decode", "field", "hex"])]
@@ -143,7 +143,7 @@ fn abridge(stored: &[u8], path: &str, output: &Output) -> (String, String) {
     let decoded = match quorate_decode::value(stored, BYTES_MAX) {
         Ok(decoded) => decoded,
         Err(error) => {
-            output.warn(&format!("cannot decode {path}: {error}"));
+            output.note(&format!("cannot decode {path}: {error}"));
             return abridge_binary(stored, "--hex");
         }
     };

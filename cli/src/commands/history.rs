@@ -15,7 +15,7 @@ use crate::output::human::{now_ms, size, time};
 use crate::output::json::{DataJson, StatJson};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// Show a node's recent changes, newest first.
 ///
@@ -24,7 +24,7 @@ use crate::values::parse_required_path;
 #[derive(Args, Debug)]
 pub struct HistoryArguments {
     /// Path of the node, which need not exist any more.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Include the changes of all descendants.
     #[arg(short, long)]
@@ -94,15 +94,15 @@ pub async fn run(arguments: HistoryArguments, context: &mut Context) -> Outcome 
         }
     }
     spinner.finish_and_clear();
+    if document.denied {
+        context.output.omit(crate::failure::DENIED, "some changes are not shown: permission denied");
+    }
     context
         .output
         .show(&document, |style| table(style, &document, recursive, &decoding) + &reach(&document))?;
     decoding.note_names(&context.output);
     if document.more {
         context.output.note("earlier changes are not shown; see --limit");
-    }
-    if document.denied {
-        context.output.warn("some changes are not shown: permission denied");
     }
     Ok(())
 }

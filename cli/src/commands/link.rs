@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quorate_core::id::Timestamp;
+use quorate_core::registry::ServiceName;
 use quorate_core::text::escape;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -16,6 +17,9 @@ use crate::output::human::duration;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
+
+/// Has a node `TO/NAME` for each exported configuration value.
+const CONFIGURATION_EXPORTS: &str = "/quorate/config-exports";
 
 /// Manage links to remote clusters for cross-cluster service failover.
 ///
@@ -172,9 +176,26 @@ struct ExportJson {
 /// Starts or stops exporting a service or configuration value to a linked cluster.
 pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) -> Outcome {
     let request = v1::ExportRequest { credentials: context.api.credentials(), ..request };
-    // The request is idempotent, so it is safe to retry.
+    let (what, marker) = if request.service.is_empty() {
+        (
+            request.configuration.clone(),
+            format!("{CONFIGURATION_EXPORTS}/{}/{}", request.to, request.configuration),
+        )
+    } else {
+        let service = ServiceName::new(&request.namespace, &request.service)?;
+        (request.service.clone(), service.export_path(&request.to))
+    };
+    // The request also succeeds if there is nothing to stop, so that it is safe to retry.
+    let stops_nothing =
+        request.stop && matches!(super::stat::read_stat(context, &marker).await, Ok((None, _)));
     context.api.call(Call::IdempotentWrite, LinksClient::export, &request).await?;
-    let what = if request.service.is_empty() { request.configuration } else { request.service };
+    if stops_nothing {
+        return Err(Failure::not_found(format!(
+            "{what} is not exported to {}, so nothing was stopped",
+            request.to
+        ))
+        .with_hint("`quorate link list` shows the exports, with their namespaces"));
+    }
     let document = ExportJson { what, to: request.to, exported: !request.stop };
     context.output.show(&document, |_| match document.exported {
         true => format!("{} is exported to {}", document.what, document.to),

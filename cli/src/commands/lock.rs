@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{DENIED, Failure, Outcome};
 use crate::fence::{self, Fence};
 use crate::outage::Outage;
-use crate::values::{parse_duration, parse_required_path};
+use crate::values::{parse_duration, parse_node_path};
 
 /// Run a command while holding a lock.
 ///
@@ -25,7 +25,7 @@ use crate::values::{parse_duration, parse_required_path};
 #[derive(Args, Debug)]
 pub struct LockArguments {
     /// Path of the lock node. Created if it does not exist.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Wait for the lock at most this long, then exit with code 4. With 0s, exit at once if the lock is held.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -53,6 +53,19 @@ impl RunArguments {
     /// Opens the session that will hold the lock or the leadership.
     pub async fn open_session(&self, context: &mut Context) -> Outcome<Client> {
         context.open_session(|builder| fence::session_options(builder, self.session_timeout)).await
+    }
+
+    /// Runs the command until it exits, or what `client` holds for it is `lost`.
+    pub async fn supervise(
+        &self,
+        context: &Context,
+        client: &Client,
+        environment: &[(&str, String)],
+        lost: impl Future<Output = Failure>,
+    ) -> Outcome {
+        let outcome =
+            child::run(&context.output, &self.command, environment, lost, Some(Fence::new(client)?));
+        outcome.await.map_err(|failure| with_cause(failure, client))
     }
 
     /// Returns the data that identifies this contender to other clients.
@@ -93,16 +106,14 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
         ("QUORATE_LOCK_PATH", path.clone()),
     ]);
     let lost = async { loss(&format!("the lock {path}"), &guard.lost().await) };
-    let fence = Fence::new(&client, &context.output);
-    let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
-    let outcome = outcome.map_err(|failure| with_cause(failure, &client));
+    let outcome = run.supervise(context, &client, &environment, lost).await;
     drop(guard);
     close(context, client).await;
     outcome
 }
 
 /// Replaces an outage with the rejected credential that has caused it, if there is one.
-pub fn with_cause(failure: Failure, client: &Client) -> Failure {
+fn with_cause(failure: Failure, client: &Client) -> Failure {
     client
         .rejection()
         .filter(|_| failure.exit_code() == crate::failure::UNAVAILABLE)

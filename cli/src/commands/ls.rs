@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::reply::Child;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
-use crate::failure::{Failure, NOT_FOUND, Outcome};
+use crate::failure::{DENIED, NOT_FOUND, Outcome};
 use crate::output::human::size;
 use crate::output::json::{DataJson, StatJson};
 use crate::output::listing::Listing;
@@ -71,7 +70,7 @@ struct Printer {
     is_first: bool,
 }
 
-/// The JSON document has `path`, `children`, and the `zxid` of the first read.
+/// The JSON document has `path`, `children`, the `zxid` of the first read, and `more` if a limit has left nodes out.
 pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     let LsArguments { path, recursive, stat: with_stat, data: with_data, ranking, decoding } = arguments;
     let mut walk = Walk::start(context, &path, if recursive { usize::MAX } else { 1 }, with_data).await?;
@@ -85,7 +84,6 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
         rows: Vec::new(),
         is_first: true,
     };
-    let (mut denied, mut failure) = (Vec::new(), None);
     if printer.listing.is_json() {
         let head = serde_json::json!({ "path": path, "zxid": walk.start.1 });
         printer.listing.push_open("", &head, ",\"children\":[")?;
@@ -94,16 +92,9 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
         && let Some(visit) = walk.next(context).await?
     {
         printer.listing.advance();
-        if recursive && visit.is_denied {
-            if visit.children() > 0 {
-                let error = Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path);
-                // A script gets the whole document, or the error.
-                if printer.listing.is_json() {
-                    return Err(error);
-                }
-                failure.get_or_insert(error);
-            }
-            denied.extend((denied.len() < ROWS_MAX).then(|| visit.path.clone()));
+        // The name of an unreadable child is all that a plain list shows.
+        if visit.is_denied && (recursive || with_stat || with_data) {
+            printer.listing.omit_denied(&visit.path);
         }
         let name = visit.path[path.trim_end_matches('/').len() + 1..].to_owned();
         // A node that waits for its rank must not keep the buffer of its whole page.
@@ -114,12 +105,11 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
         }
     }
     ranking.finish().try_for_each(|node| printer.print(node))?;
-    printer.finish()?;
-    denied.iter().for_each(|path| printer.listing.warn_denied(path));
+    printer.finish(ranking.has_more())?;
     drop(printer.listing);
     printer.decoding.note_names(&context.output);
     ranking.note_omitted(&context.output);
-    failure.map_or(Ok(()), Err)
+    Ok(())
 }
 
 impl Printer {
@@ -143,9 +133,10 @@ impl Printer {
         self.listing.push(&table(&self.style, &rows, self.with_stat, self.with_data, &mut self.is_first))
     }
 
-    fn finish(&mut self) -> Outcome {
+    fn finish(&mut self, has_more: bool) -> Outcome {
         if self.listing.is_json() {
-            self.listing.push("]}\n")?;
+            self.listing.push(if has_more { "],\"more\":true" } else { "]" })?;
+            self.listing.push_close()?;
         } else if self.with_stat || self.with_data {
             self.print_rows()?;
         }
@@ -168,6 +159,15 @@ pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcom
         Err(failure) if failure.exit_code() == NOT_FOUND => Ok(Vec::new()),
         listed => listed,
     }
+}
+
+/// Like [`below`], for a command's result: reports each child that the caller may not read as omitted.
+pub async fn readable_below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Child>> {
+    let mut children = below(context, path, with_data).await?;
+    for denied in children.extract_if(.., |child| child.stat.is_none()) {
+        context.output.omit(DENIED, &format!("cannot read {path}/{}: permission denied", denied.name));
+    }
+    Ok(children)
 }
 
 /// Returns the node's name, coloured by its kind.

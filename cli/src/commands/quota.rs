@@ -1,20 +1,16 @@
 //! `quorate quota`: manages resource limits for subtrees.
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_core::access::acl::AclEntry;
 use quorate_core::access::tenants::{LIMITS, Limits, QUOTA_ROOT};
 use quorate_core::health::{Unit, is_near_limit};
-use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
 
 use super::config::read;
-use super::create::{create, create_parents};
-use super::set::set;
+use super::set::update;
 use super::team::budget::make_room;
 use crate::context::Context;
-use crate::failure::{Failure, NOT_FOUND, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 
 /// The name of the node in which ZooKeeper stores the limits of a quota.
@@ -99,26 +95,36 @@ pub async fn run(command: QuotaCommand, context: &mut Context) -> Outcome {
             make_room(context, &limits).await?;
         }
         QuotaCommand::Delete { path } => {
-            let lifted = Some(Amount(None));
-            let quota_path = quota_path(&path)?;
-            if read(context, &format!("{quota_path}/{LIMITS}")).await?.is_none()
-                && read(context, &format!("{quota_path}/{ZOOKEEPER_LIMITS}")).await?.is_none()
-            {
+            if !remove(context, &path).await? {
                 return Err(Failure::not_found(format!("{path} has no quota")));
             }
-            let all = SetArguments {
-                path,
-                nodes: lifted,
-                bytes: lifted,
-                sessions: lifted,
-                watches: lifted,
-                writes: lifted,
-            };
-            limit(context, &all).await?;
-            make_room(context, &all).await?;
+            make_room(context, &unlimited(&path)).await?;
         }
     }
     list(context).await
+}
+
+/// Lifts all limits of the quota on `path`. Returns false if there is none.
+pub(super) async fn remove(context: &mut Context, path: &str) -> Outcome<bool> {
+    let quota_path = quota_path(path)?;
+    if read(context, &format!("{quota_path}/{LIMITS}")).await?.is_none()
+        && read(context, &format!("{quota_path}/{ZOOKEEPER_LIMITS}")).await?.is_none()
+    {
+        return Ok(false);
+    }
+    limit(context, &unlimited(path)).await.map(|()| true)
+}
+
+fn unlimited(path: &str) -> SetArguments {
+    let lifted = Some(Amount(None));
+    SetArguments {
+        path: path.into(),
+        nodes: lifted,
+        bytes: lifted,
+        sessions: lifted,
+        watches: lifted,
+        writes: lifted,
+    }
 }
 
 fn quota_path(path: &str) -> Outcome<String> {
@@ -129,58 +135,43 @@ fn quota_path(path: &str) -> Outcome<String> {
 pub(super) async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {
     let quota_path = quota_path(&requested.path)?;
     if requested.nodes.is_some() || requested.bytes.is_some() {
-        let node_path = format!("{quota_path}/{ZOOKEEPER_LIMITS}");
-        let known = read(context, &node_path).await?;
-        let known = known.map(|(data, ..)| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
-        let amount_of = |name: &str, requested: Option<Amount>| match requested {
-            Some(Amount(most)) => most.map_or(-1, |most| most as i64),
-            None => {
-                let pairs =
-                    known.split([',', ';']).filter_map(|pair| pair.trim_end_matches('=').split_once('='));
-                pairs
-                    .filter(|(key, _)| *key == name)
-                    .find_map(|(_, amount)| amount.parse().ok())
-                    .unwrap_or(-1)
-            }
-        };
-        let (nodes, bytes) =
-            (amount_of("countHardLimit", requested.nodes), amount_of("byteHardLimit", requested.bytes));
-        // Keep the soft limits that ZooKeeper's tools have set.
-        let (soft_nodes, soft_bytes) = (amount_of("count", None), amount_of("bytes", None));
-        let text =
-            format!("count={soft_nodes},bytes={soft_bytes}=;byteHardLimit={bytes};countHardLimit={nodes}");
-        put(context, &node_path, text).await?;
+        let edit = |stored: Option<&str>| Some(zookeeper_limits(stored.unwrap_or_default(), requested));
+        update(context, &format!("{quota_path}/{ZOOKEEPER_LIMITS}"), edit).await?;
         // Create ZooKeeper's quota statistics node with empty data. The cluster fills in the current usage.
-        if read(context, &format!("{quota_path}/{ZOOKEEPER_STATS}")).await?.is_none() {
-            put(context, &format!("{quota_path}/{ZOOKEEPER_STATS}"), String::new()).await?;
-        }
+        let create = |stored: Option<&str>| stored.is_none().then(String::new);
+        update(context, &format!("{quota_path}/{ZOOKEEPER_STATS}"), create).await?;
     }
     if requested.sessions.is_some() || requested.watches.is_some() || requested.writes.is_some() {
-        let node_path = format!("{quota_path}/{LIMITS}");
-        let known = read(context, &node_path).await?;
-        let known = known.map(|(data, ..)| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
-        let mut limits: Limits = known.parse().unwrap_or_default();
-        let new = |known: &mut Option<u64>, requested: Option<Amount>| {
-            *known = requested.map_or(*known, |Amount(most)| most);
+        let edit = |stored: Option<&str>| {
+            let mut limits: Limits = stored.unwrap_or_default().parse().unwrap_or_default();
+            let new = |known: &mut Option<u64>, requested: Option<Amount>| {
+                *known = requested.map_or(*known, |Amount(most)| most);
+            };
+            new(&mut limits.sessions, requested.sessions);
+            new(&mut limits.watches, requested.watches);
+            new(&mut limits.writes, requested.writes);
+            Some(limits.to_string())
         };
-        new(&mut limits.sessions, requested.sessions);
-        new(&mut limits.watches, requested.watches);
-        new(&mut limits.writes, requested.writes);
-        put(context, &node_path, limits.to_string()).await?;
+        update(context, &format!("{quota_path}/{LIMITS}"), edit).await?;
     }
     Ok(())
 }
 
-/// Sets a node's data, creating the node if necessary.
-pub(super) async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
-    let data = Bytes::from(text);
-    match set(context, path, data.clone(), None).await {
-        Err(failure) if failure.exit_code() == NOT_FOUND => {
-            create_parents(context, path).await?;
-            create(context, path, Some(data), CreateMode::Persistent, AclEntry::open()).await.map(|_| ())
+/// Returns the `stored` limits in ZooKeeper's format, with the requested ones changed.
+fn zookeeper_limits(stored: &str, requested: &SetArguments) -> String {
+    let amount_of = |name: &str, requested: Option<Amount>| match requested {
+        Some(Amount(most)) => most.map_or(-1, |most| most as i64),
+        None => {
+            let pairs =
+                stored.split([',', ';']).filter_map(|pair| pair.trim_end_matches('=').split_once('='));
+            pairs.filter(|(key, _)| *key == name).find_map(|(_, amount)| amount.parse().ok()).unwrap_or(-1)
         }
-        other => other.map(|_| ()),
-    }
+    };
+    let (nodes, bytes) =
+        (amount_of("countHardLimit", requested.nodes), amount_of("byteHardLimit", requested.bytes));
+    // Keep the soft limits that ZooKeeper's tools have set.
+    let (soft_nodes, soft_bytes) = (amount_of("count", None), amount_of("bytes", None));
+    format!("count={soft_nodes},bytes={soft_bytes}=;byteHardLimit={bytes};countHardLimit={nodes}")
 }
 
 async fn list(context: &mut Context) -> Outcome {

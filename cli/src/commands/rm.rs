@@ -1,4 +1,4 @@
-//! `quorate rm`: like `delete`, with guards against removing the wrong subtree.
+//! `quorate rm`: like `delete`, with a confirmation on a terminal.
 
 use std::io::IsTerminal;
 
@@ -6,7 +6,6 @@ use clap::Args;
 use quorate::ErrorKind;
 
 use super::delete::{self, DeleteArguments};
-use crate::changed_path;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
@@ -15,7 +14,7 @@ use crate::walk::Walk;
 /// Delete a node. With -r on a terminal, show how many nodes that affects, and ask first.
 #[derive(Debug, Args)]
 pub struct RmArguments {
-    /// Path of the node, without a trailing slash.
+    /// Path of the node.
     path: String,
     /// Also delete all descendants.
     #[arg(short, short_alias = 'R', long)]
@@ -26,14 +25,13 @@ pub struct RmArguments {
 }
 
 pub async fn run(RmArguments { path, recursive, force }: RmArguments, context: &mut Context) -> Outcome {
-    if path.ends_with('/') {
-        return Err(changed_path::ambiguous(&path));
-    }
     if recursive && !force && std::io::stdin().is_terminal() {
         confirm(context, &path).await?;
     }
-    match delete::run(DeleteArguments::new(path, recursive), context).await {
-        Err(failure) if force && failure.is(ErrorKind::NoNode) => Ok(()),
+    match delete::run(DeleteArguments::new(path.clone(), recursive), context).await {
+        Err(failure) if force && failure.is(ErrorKind::NoNode) => {
+            context.output.show(&serde_json::json!({ "path": path, "count": 0 }), |_| String::new())
+        }
         outcome => outcome,
     }
 }

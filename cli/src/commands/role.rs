@@ -1,24 +1,21 @@
 //! `quorate role`: manages roles, which control cluster administration and access to subtrees.
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::access::roles::{self, Line, Role};
 use quorate_core::access::validation::check_rule_path;
 use quorate_core::registry::layout;
 use quorate_core::tree::path;
-use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
 
 use super::config::read;
-use super::create::{create, create_parents};
+use super::create::create_parents;
 use super::ls::{below, children};
-use super::set::set;
+use super::set::update;
 use crate::api::{AccessClient, Call};
-use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
-use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::Secret;
@@ -32,7 +29,7 @@ const PERMISSION_HINT: &str = "listing roles requires the operator role, and cha
 /// A rule gives a role permissions on a subtree. Once a subtree has a rule, clients can access it only
 /// through a role. ACLs still apply.
 ///
-/// If the members are configured with admin_access = "roles", the built-in roles reader, operator and admin
+/// Unless the members set admin_access = "anyone", the built-in roles reader, operator and admin
 /// also control cluster administration; each includes the rights of the previous one. A user with access to a
 /// member's data directory can always grant a role: quorate --endpoints unix:DATA_DIR/admin.sock role grant …
 #[derive(Debug, Subcommand)]
@@ -52,6 +49,9 @@ pub enum RoleCommand {
         permissions: Permissions,
         #[command(flatten)]
         scope: Scope,
+        /// Restrict an open path to a role that no identity has.
+        #[arg(long)]
+        force: bool,
     },
     /// Show which permissions an identity has on a path, and why each is allowed or denied.
     Check {
@@ -63,13 +63,16 @@ pub enum RoleCommand {
     },
     /// Remove a role's permissions on a subtree.
     ///
-    /// Removing the last rule for a path opens it to every client, unless the policy denies by default.
+    /// Fails if that would open data to every client: the last rule on a path does, unless the policy denies by default.
     Disallow {
         /// Name of the role.
         #[arg(value_parser = role_name)]
         role: String,
         #[command(flatten)]
         scope: Scope,
+        /// Remove the rule although that opens the path to every client.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -103,7 +106,18 @@ impl Holder {
 
 /// Parses an identity that a client can authenticate as.
 pub(super) fn identity(text: &str) -> Result<Identity, String> {
+    check_digest_parts(text)?;
     parse_identity(text, false)
+}
+
+/// Rejects a digest with an empty user or password, whose hash would look like any other.
+fn check_digest_parts(text: &str) -> Result<(), String> {
+    match text.trim().strip_prefix("digest:").and_then(|id| id.split_once(':')) {
+        Some(("", _) | (_, "")) => {
+            Err("the digest's user or password is empty, as with an unset variable".into())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Parses and normalizes an identity, and hashes a digest's password so that it is never stored.
@@ -159,6 +173,7 @@ pub async fn run(command: RoleCommand, context: &mut Context) -> Outcome {
         RoleCommand::List => return list(context).await.map_err(with_permission_hint),
         RoleCommand::Check { identity, scope } => return check(context, identity, &scope.path).await,
         RoleCommand::Grant(holder) => {
+            check_digest_parts(&holder.identity).map_err(Failure::usage)?;
             let identity = holder.identity()?;
             let is_verbatim = identity.scheme == "digest" && holder.identity.ends_with(&identity.id);
             add_lines(context, &holder.role, &[Line::Holder(identity)]).await?;
@@ -191,14 +206,27 @@ pub async fn run(command: RoleCommand, context: &mut Context) -> Outcome {
                 );
             }
         }
-        RoleCommand::Allow { role, permissions, scope } => {
+        RoleCommand::Allow { role, permissions, scope, force } => {
             check_rule_path(&scope.path).map_err(|error| Failure::usage(error.detail))?;
+            if !force {
+                check_locks_nobody_out(context, &role, &scope.path).await?;
+            }
             add_lines(context, &role, &[Line::Allows { permissions, path: scope.path }]).await?;
         }
-        RoleCommand::Disallow { role, scope } => {
+        RoleCommand::Disallow { role, scope, force } => {
+            let has_rule = lines_of(context, &role)
+                .await
+                .is_some_and(|lines| lines.iter().any(|line| is_rule_for(line, &scope.path)));
+            let is_removed = |owner: &str, path: &str| owner == role && path == scope.path;
+            if has_rule && !force && would_open(context, &scope.path, is_removed).await? {
+                return Err(Failure::harm(format!(
+                    "this is the last rule for {0}, so removing it would open that path to every client; to keep it \
+                     closed, first run: quorate role allow admin cdrwa '{0}'",
+                    scope.path
+                )));
+            }
             let missing = format!("the role {role} has no rule for {}", scope.path);
             remove(context, &role, missing, |line| is_rule_for(line, &scope.path)).await?;
-            warn_if_open(context, &scope.path).await;
         }
     }
     match list(context).await {
@@ -241,10 +269,40 @@ pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line])
 }
 
 /// Returns the holders and rules of a role, or `None` if they cannot be read.
-async fn lines_of(context: &mut Context, role: &str) -> Option<Vec<Line>> {
+pub(super) async fn lines_of(context: &mut Context, role: &str) -> Option<Vec<Line>> {
     let known = children(context, roles::ROOT, true).await.ok()?;
     let data = known.into_iter().find(|known| known.name == role)?.data;
     Some(roles::lines(data.as_deref().unwrap_or_default()).flatten().collect())
+}
+
+/// Fails if a first rule would close `path` to every client, because its role has no holder, as after a typing error.
+async fn check_locks_nobody_out(context: &mut Context, role: &str, path: &str) -> Outcome {
+    let has_holder = |lines: Vec<Line>| lines.iter().any(|line| matches!(line, Line::Holder(_)));
+    if Role::ALL.map(Role::name).contains(&role) || lines_of(context, role).await.is_some_and(has_holder) {
+        return Ok(());
+    }
+    // A caller that may not read the roles cannot write the rule either.
+    let Ok(known) = below(context, roles::ROOT, true).await else { return Ok(()) };
+    let mut lines =
+        known.iter().flat_map(|role| roles::lines(role.data.as_deref().unwrap_or_default()).flatten());
+    let is_restricted =
+        lines.any(|line| matches!(line, Line::Allows { path: rule, .. } if covers(&rule, path)));
+    if is_restricted || super::policy::denies_by_default(context).await {
+        return Ok(());
+    }
+    Err(Failure::harm(format!(
+        "no identity has the role {role}, so this first rule would lock every client out of {path}"
+    )))
+}
+
+/// Returns whether the pattern of a `rule` matches `path` or one of its ancestors.
+fn covers(rule: &str, path: &str) -> bool {
+    let mut names = path.split('/').filter(|name| !name.is_empty());
+    rule.split('/').filter(|pattern| !pattern.is_empty()).all(|pattern| {
+        names.next().is_some_and(|name| {
+            pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+        })
+    })
 }
 
 /// Warns if a role is neither built in nor has a rule, as after a typing error.
@@ -260,41 +318,53 @@ async fn warn_if_powerless(context: &mut Context, role: &str) {
     }
 }
 
-/// Warns if no rule restricts `path` any longer. Failures are ignored, because the change has succeeded.
-async fn warn_if_open(context: &mut Context, path: &str) {
-    let Ok(known) = children(context, roles::ROOT, true).await else { return };
-    let covers = |rule: &str| {
-        let mut names = path.split('/').filter(|name| !name.is_empty());
-        rule.split('/').filter(|pattern| !pattern.is_empty()).all(|pattern| {
-            names.next().is_some_and(|name| {
-                pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
-            })
-        })
-    };
-    let mut lines =
-        known.iter().flat_map(|role| roles::lines(role.data.as_deref().unwrap_or_default()).flatten());
-    let is_restricted = lines.any(|line| matches!(line, Line::Allows { path, .. } if covers(&path)));
-    if !is_restricted && !super::policy::denies_by_default(context).await {
-        context.output.warn(&format!(
-            "removed the last rule for {path}: the path is now open to every client that its ACL allows"
-        ));
+/// Returns whether removing the rules that `is_removed` selects by their role and path would open data at `path` to every
+/// client.
+pub(super) async fn would_open(
+    context: &mut Context,
+    path: &str,
+    is_removed: impl Fn(&str, &str) -> bool,
+) -> Outcome<bool> {
+    if super::policy::denies_by_default(context).await {
+        return Ok(false);
     }
-}
-
-/// Warns about the roles that are still granted to `identity` after its account was removed, because a new
-/// account with the same name would get them. Failures are ignored.
-pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) {
-    let Ok(known) = children(context, roles::ROOT, true).await else { return };
-    let (holder, name) = (Line::Holder(identity.clone()), &identity.id);
-    for role in known {
-        if roles::lines(role.data.as_deref().unwrap_or_default()).flatten().any(|line| line == holder) {
-            context.output.note(&format!(
-                "The role {0} is still granted to the name {name}, so a new account with that name would \
-                 get the role. To prevent that, run: quorate role revoke {0} {holder}",
-                role.name
-            ));
+    let mut remaining = Vec::new();
+    for role in below(context, roles::ROOT, true).await.map_err(with_permission_hint)? {
+        for line in roles::lines(role.data.as_deref().unwrap_or_default()).flatten() {
+            if let Line::Allows { path, .. } = line
+                && !is_removed(&role.name, &path)
+            {
+                remaining.push(path);
+            }
         }
     }
+    let mut unchecked = vec![path.to_owned()];
+    while let Some(path) = unchecked.pop() {
+        if remaining.iter().any(|rule| covers(rule, &path)) {
+            continue;
+        }
+        // Whatever the caller cannot list may be a secret.
+        if path.contains('*') {
+            return Ok(true);
+        }
+        let found =
+            async { Ok::<_, Failure>((read(context, &path).await?, below(context, &path, false).await?)) };
+        let (value, children) = match found.await {
+            Err(Failure::Message { kind: "no_auth", .. }) => return Ok(true),
+            found => found?,
+        };
+        if value.is_some_and(|(data, ..)| !data.is_empty()) {
+            return Ok(true);
+        }
+        for child in children.iter().map(|child| path::join(&path, &child.name)) {
+            // Only a node that merely leads to other rules may hide nothing.
+            if !remaining.iter().any(|rule| covers(rule, &child) || path::is_within(rule, &child)) {
+                return Ok(true);
+            }
+            unchecked.push(child);
+        }
+    }
+    Ok(false)
 }
 
 #[derive(Debug, Serialize)]
@@ -389,31 +459,14 @@ async fn remove(
 /// Edits the lines of a role's node, preserving comments. Retries if another client changes the node
 /// concurrently.
 async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec<String>)) -> Outcome {
-    let path = format!("{}/{role}", roles::ROOT);
-    for _ in 0..ATTEMPTS_MAX {
-        let known = read(context, &path).await.map_err(with_permission_hint)?;
-        let text = known.as_ref().map_or("".into(), |(data, ..)| String::from_utf8_lossy(data));
-        let before: Vec<String> = text.lines().map(|line| line.trim().to_owned()).collect();
+    let edit_lines = |text: Option<&str>| {
+        let before: Vec<String> =
+            text.unwrap_or_default().lines().map(|line| line.trim().to_owned()).collect();
         let mut after = before.clone();
         edit(&mut after);
-        if after == before {
-            return Ok(());
-        }
-        let data = Bytes::from(after.join("\n"));
-        let written = match known {
-            Some((_, stat, _)) => set(context, &path, data, Some(stat.version)).await.map(|_| ()),
-            None => {
-                let made = create(context, &path, Some(data), CreateMode::Persistent, AclEntry::open());
-                made.await.map(|_| ())
-            }
-        };
-        match written {
-            Err(failure) if failure.exit_code() == NOT_FOUND => create_parents(context, &path).await?,
-            Err(failure) if failure.exit_code() == CONFLICT => {}
-            other => return other.map_err(with_permission_hint),
-        }
-    }
-    Err(Failure::conflict(format!("cannot update {path}: too many concurrent changes; try again")))
+        (after != before).then(|| after.join("\n"))
+    };
+    update(context, &format!("{}/{role}", roles::ROOT), edit_lines).await.map_err(with_permission_hint)
 }
 
 #[cfg(test)]

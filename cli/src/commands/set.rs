@@ -6,11 +6,13 @@ use quorate::{AclEntry, CreateMode, ErrorKind};
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
+use super::ATTEMPTS_MAX;
+use super::config::read;
 use super::create::{create, create_parents};
 use crate::api::{Call, ZnodesClient};
 use crate::changed_path;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::json::{DataJson, NodeJson};
 use crate::values::ValueArguments;
 
@@ -28,7 +30,7 @@ pub struct SetArguments {
 
 pub async fn run(arguments: SetArguments, context: &mut Context) -> Outcome {
     let SetArguments { path, data, version } = arguments;
-    let path = changed_path::check(&path, context)?;
+    changed_path::check(&path)?;
     let (stat, zxid) = set(context, &path, data.required()?.read()?, version).await?;
     show(context, path, stat, zxid)
 }
@@ -42,20 +44,8 @@ pub struct PutArguments {
     data: ValueArguments,
 }
 
-/// Rejects a trailing slash after a node that has children, where the name of a child is probably missing.
-async fn check_names_no_parent(path: &str, context: &mut Context) -> Outcome {
-    let Some(parent) = path.strip_suffix('/').filter(|parent| !parent.is_empty()) else { return Ok(()) };
-    match super::stat::read_stat(context, parent).await {
-        Ok((Some(stat), _)) if stat.num_children > 0 => Err(changed_path::ambiguous(path)),
-        Err(failure) if failure.is_unavailable() => Err(failure),
-        // The caller may have the right to write the node, but not to read it.
-        _ => Ok(()),
-    }
-}
-
 pub async fn put(PutArguments { path, data }: PutArguments, context: &mut Context) -> Outcome {
-    check_names_no_parent(&path, context).await?;
-    let path = changed_path::check(&path, context)?;
+    changed_path::check(&path)?;
     let data = data.required()?.read()?;
     // Another client may create or delete the node between two steps.
     let (stat, zxid) = loop {
@@ -77,12 +67,7 @@ fn show(context: &Context, path: String, stat: Stat, zxid: u64) -> Outcome {
 }
 
 /// Sets a node's data without a session.
-pub(super) async fn set(
-    context: &mut Context,
-    path: &str,
-    data: Bytes,
-    version: Option<i32>,
-) -> Outcome<(Stat, u64)> {
+async fn set(context: &mut Context, path: &str, data: Bytes, version: Option<i32>) -> Outcome<(Stat, u64)> {
     let request = v1::SetRequest {
         path: context.api.path(path),
         data: Some(data),
@@ -93,4 +78,30 @@ pub(super) async fn set(
     let response = context.api.call_on(path, Call::IdempotentWrite, ZnodesClient::set, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok((response.stat.map(Stat::from).unwrap_or_default(), response.zxid))
+}
+
+/// Changes the text of a node, which need not exist yet, without losing another client's concurrent change. `edit`
+/// gets the stored text, and returns the new one. If it returns `None` or the same text, nothing is written.
+pub(super) async fn update(
+    context: &mut Context,
+    path: &str,
+    mut edit: impl FnMut(Option<&str>) -> Option<String>,
+) -> Outcome {
+    for _ in 0..ATTEMPTS_MAX {
+        let stored = read(context, path).await?;
+        let old = stored.as_ref().map(|(data, ..)| String::from_utf8_lossy(data));
+        let Some(new) = edit(old.as_deref()).filter(|new| old.as_deref() != Some(new)) else { return Ok(()) };
+        let written = match stored {
+            Some((_, stat, _)) => set(context, path, new.into(), Some(stat.version)).await.map(drop),
+            None => create(context, path, Some(new.into()), CreateMode::Persistent, AclEntry::open())
+                .await
+                .map(drop),
+        };
+        match written {
+            Err(failure) if failure.exit_code() == NOT_FOUND => create_parents(context, path).await?,
+            Err(failure) if failure.exit_code() == CONFLICT => {}
+            written => return written,
+        }
+    }
+    Err(Failure::conflict(format!("cannot update {path}: too many concurrent changes; try again")))
 }

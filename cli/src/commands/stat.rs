@@ -11,13 +11,13 @@ use crate::output::human::{now_ms, size, time};
 use crate::output::json::{DataJson, NodeJson};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// Print a node's metadata.
 #[derive(Args, Debug)]
 pub struct StatArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
 }
 

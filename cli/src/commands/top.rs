@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use quorate_proto::convert::diagnostics::{LoadJson, TopJson};
 use quorate_proto::v1;
 
-use super::cluster::warn_of_missing;
+use super::cluster::omit_members;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::size;
@@ -74,7 +74,7 @@ pub async fn run(
         rows.sort_by_key(|row| Reverse(sort.key(row)));
         rows.truncate(limit);
     }
-    warn_of_missing(context, &document.missing_members);
+    omit_members(context, &document.missing_members);
     context.output.show(&document, |style| {
         if document.clients.is_empty() {
             return style.dim("no requests");

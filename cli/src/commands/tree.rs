@@ -15,7 +15,7 @@ use crate::walk::Walk;
 
 /// Print a subtree as a diagram.
 ///
-/// The tree is read in pages, so the result is not atomic. Subtrees that you may not read are skipped.
+/// The tree is read in pages, so the result is not atomic. If you may not read a subtree, the exit code is 6.
 #[derive(Args, Debug)]
 pub struct TreeArguments {
     /// Path of the subtree's root.
@@ -49,13 +49,13 @@ pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
     while let Some(visit) = walk.next(context).await? {
         listing.advance();
         nodes += 1;
+        if visit.is_denied {
+            listing.omit_denied(&visit.path);
+        }
         let ended = are_last.drain(visit.depth - 1..).len();
         if listing.is_json() {
             let before = "]}".repeat(ended) + if ended > 0 { "," } else { "" };
             listing.push_open(&before, &child_json(&visit.node, true, data, &decoding), CHILDREN)?;
-            if visit.is_denied {
-                listing.warn_denied(&visit.path);
-            }
         } else {
             let indent =
                 String::from_iter(are_last.iter().map(|is_last| if *is_last { "    " } else { "│   " }));
@@ -64,10 +64,12 @@ pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
         }
         are_last.push(visit.is_last);
     }
-    listing.push(&match listing.is_json() {
-        true => format!("{}],\"nodes\":{nodes}}}\n", "]}".repeat(are_last.len())),
-        false => style.dim(&format!("{nodes} {}", if nodes == 1 { "node" } else { "nodes" })),
-    })?;
+    if listing.is_json() {
+        listing.push(&format!("{}],\"nodes\":{nodes}", "]}".repeat(are_last.len())))?;
+        listing.push_close()?;
+    } else {
+        listing.push(&style.dim(&format!("{nodes} {}", if nodes == 1 { "node" } else { "nodes" })))?;
+    }
     listing.flush()?;
     drop(listing);
     decoding.note_names(&context.output);

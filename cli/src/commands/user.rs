@@ -3,12 +3,10 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, Subcommand};
-use quorate_core::access::accounts::{USER, check_name};
-use quorate_core::access::acl::Identity;
+use quorate_core::access::accounts::check_name;
 use quorate_core::id::Timestamp;
 use quorate_proto::v1;
 
-use super::role::warn_if_granted;
 use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -28,7 +26,7 @@ pub enum UserCommand {
     Add(Name),
     /// Change a user's password, and disconnect the clients that use the old one. Users may change their own.
     Passwd(Name),
-    /// Remove a user, and disconnect the user's clients.
+    /// Remove a user with its roles, and disconnect the user's clients.
     Remove(Name),
 }
 
@@ -37,6 +35,13 @@ pub struct Name {
     /// Name of the user.
     #[arg(value_parser = Secret(account_name))]
     name: String,
+    /// Catches a password, which clap's own error for a surplus argument would print.
+    #[arg(hide = true, value_parser = Secret(surplus))]
+    surplus: Vec<String>,
+}
+
+fn surplus(_: &str) -> Result<String, String> {
+    Err("only a name is expected; a password is read from the terminal or from standard input".into())
 }
 
 pub(super) fn account_name(text: &str) -> Result<String, String> {
@@ -46,20 +51,19 @@ pub(super) fn account_name(text: &str) -> Result<String, String> {
 pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
     let (user, verb, response) = match command {
         UserCommand::List => return list(context).await,
-        UserCommand::Add(Name { name }) => {
+        UserCommand::Add(Name { name, .. }) => {
             let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
             let added = context.api.call(Call::Write, AccessClient::add_user, &request);
             (name, "added", added.await?)
         }
-        UserCommand::Passwd(Name { name }) => {
+        UserCommand::Passwd(Name { name, .. }) => {
             let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
             let changed = context.api.call(Call::Write, AccessClient::change_password, &request);
             (name, "changed the password of", changed.await?)
         }
-        UserCommand::Remove(Name { name }) => {
+        UserCommand::Remove(Name { name, .. }) => {
             let request = v1::RemoveUserRequest { name: name.clone() };
             let removed = context.api.call(Call::Write, AccessClient::remove_user, &request).await?;
-            warn_if_granted(context, &Identity { scheme: USER.into(), id: name.clone() }).await;
             (name, "removed", removed)
         }
     };
@@ -106,6 +110,6 @@ fn prompt(text: &str) -> Outcome<String> {
 
 fn read_line() -> Outcome<String> {
     let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
+    crate::values::stdin()?.read_line(&mut line)?;
     Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into())
 }

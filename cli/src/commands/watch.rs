@@ -3,6 +3,7 @@
 //! If the stream fails, the command resumes after the last event that it printed. If the cluster's change log
 //! no longer contains the events since then, the command prints a "gap" line.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use tokio::sync::Semaphore;
 use crate::api::stream_failure;
 use crate::child;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{DENIED, Failure, Outcome};
 use crate::job::Signals;
 use crate::outage::Outage;
 use crate::output::human::excerpt;
@@ -45,7 +46,7 @@ pub struct WatchArguments {
     /// Start with the changes after this transaction.
     #[arg(long, value_name = "ZXID")]
     since: Option<u64>,
-    /// Stop after this many events.
+    /// Stop after this many events. If COMMAND has failed for one of them, exit with its status.
     #[arg(short = 'n', long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Run this command for each event, one at a time, instead of printing the event. It gets the node's data on
@@ -85,6 +86,8 @@ struct Handler {
     command: Vec<String>,
     /// Taken while the command runs.
     idle: Semaphore,
+    /// The exit code of the last run that has failed.
+    failed: Cell<Option<u8>>,
 }
 
 pub async fn run(mut arguments: WatchArguments, context: &mut Context) -> Outcome {
@@ -98,7 +101,7 @@ pub async fn run(mut arguments: WatchArguments, context: &mut Context) -> Outcom
     if command.is_empty() {
         return follow(path, arguments, None, context).await;
     }
-    let handler = Handler { command, idle: Semaphore::new(1) };
+    let handler = Handler { command, idle: Semaphore::new(1), failed: Cell::new(None) };
     let mut signals = Signals::fatal()?;
     let stopped = async {
         let signal = signals.next().await;
@@ -109,7 +112,10 @@ pub async fn run(mut arguments: WatchArguments, context: &mut Context) -> Outcom
     tokio::select! {
         biased;
         failure = stopped => Err(failure),
-        outcome = follow(path, arguments, Some(&handler), context) => outcome,
+        outcome = follow(path, arguments, Some(&handler), context) => {
+            outcome?;
+            handler.failed.get().map_or(Ok(()), |code| Err(Failure::Silent(code)))
+        }
     }
 }
 
@@ -120,6 +126,16 @@ async fn follow(
     context: &mut Context,
 ) -> Outcome {
     let WatchArguments { recursive, since, count, without_children, .. } = arguments;
+    // The watch would silently skip every change up to that transaction. Only a linearizable read knows the latest one.
+    if let Some(since) = since
+        && context.api.consistency().is_none()
+        && let Ok((_, latest)) = super::stat::read_stat(context, &path).await
+        && since > latest
+    {
+        return Err(Failure::usage(format!(
+            "--since {since} is after the cluster's latest transaction, {latest}"
+        )));
+    }
     let kind = if recursive { WatchKind::Recursive } else { WatchKind::Persistent };
     let mut position = since.map(|zxid| Position::after(Zxid(zxid)));
     let mut left = count.unwrap_or(u64::MAX);
@@ -260,7 +276,7 @@ async fn show(context: &mut Context, event: v1::WatchEvent, handler: Option<&Han
 /// Runs `command` for one event. Its failure does not end the watch.
 async fn handle(
     context: &mut Context,
-    Handler { command, idle }: &Handler,
+    Handler { command, idle, failed }: &Handler,
     event: &EventJson,
     mut data: Option<Bytes>,
 ) -> Outcome {
@@ -270,7 +286,7 @@ async fn handle(
         match super::get::read(context, &event.path).await {
             // One unreadable node must not hold up the events of all others.
             Err(failure) if failure.is(ErrorKind::NoAuth) => {
-                context.output.warn(&format!("skipping an event: {failure}"));
+                context.output.omit(DENIED, &format!("skipping an event: {failure}"));
                 return Ok(());
             }
             Err(failure) if context.api.may_recover(&failure) => outage.begin(&context.output, &failure),
@@ -295,7 +311,8 @@ async fn handle(
     let outcome =
         child::run_with_input(&context.output, command, &environment, &data.unwrap_or_default()).await?;
     if let Err(failure) = outcome {
-        context.output.warn(&format!("{} failed: {failure}", command[0]));
+        failed.set(Some(failure.exit_code()));
+        context.output.log(&format!("{} failed: {failure}", command[0]));
     }
     Ok(())
 }

@@ -7,14 +7,14 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::cluster::health::STATUS_TIMEOUT;
-use super::cluster::warn_of_missing;
+use super::cluster::omit_members;
 use super::session::{ClientJson, clients_of};
 use crate::api::{Call, MemberClient};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_required_path;
+use crate::values::parse_node_path;
 
 /// List the clients that watch a node. Needs the role operator.
 ///
@@ -22,7 +22,7 @@ use crate::values::parse_required_path;
 #[derive(Args, Debug)]
 pub struct WatchersArguments {
     /// Path of the node, which need not exist.
-    #[arg(value_parser = parse_required_path)]
+    #[arg(value_parser = parse_node_path)]
     path: String,
 }
 
@@ -68,7 +68,7 @@ pub async fn run(WatchersArguments { path }: WatchersArguments, context: &mut Co
             client: clients.next().unwrap_or_default(),
         }));
     }
-    warn_of_missing(context, &document.missing_members);
+    omit_members(context, &document.missing_members);
     context.output.show(&document, |style| table(style, &document))
 }
 

@@ -11,7 +11,7 @@ use quorate_sources::zookeeper::ZooKeeper;
 use super::sources::{self, SourceCommand, label};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::values::{parse_duration, parse_required_path};
+use crate::values::parse_duration;
 
 /// The parent of the registry and the sources.
 const OWN_ROOT: &str = "/quorate";
@@ -48,7 +48,7 @@ pub struct SyncArguments {
 }
 
 fn base_path(text: &str) -> Result<String, String> {
-    let path = parse_required_path(text)?;
+    let path = text.to_owned();
     validate(&path).map_err(|error| error.detail)?;
     // The syncer must not follow its own writes.
     if is_within(&path, OWN_ROOT) || is_within(OWN_ROOT, &path) {

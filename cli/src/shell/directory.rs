@@ -32,8 +32,8 @@ pub fn within(line: Command, current: &str) -> Command {
 }
 
 fn adapt(command: Command, current: &str) -> Command {
-    // The prefix of a sequential node may end in a slash, and `rm` must see one to reject it.
-    let keeps_slash = matches!(command.get_name(), "create" | "rm");
+    // The prefix of a sequential node may end in a slash.
+    let keeps_slash = command.get_name() == "create";
     let adapt_argument = |argument: Arg| {
         let current = current.to_owned();
         match argument.get_id().as_str() {

@@ -44,6 +44,8 @@ pub async fn run(context: &mut Context) -> Outcome {
         context
             .output
             .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");
+    } else {
+        crate::values::reserve_stdin_for_script();
     }
     let mut current = "/".to_owned();
     let first_prompt = prompt(context, &current);
@@ -124,8 +126,7 @@ async fn run_line(
     match words.first().map(String::as_str) {
         None => return Ok(Next::Continue),
         Some(name @ ("exit" | "quit" | "pwd")) if words.len() > 1 => {
-            context.output.warn(&format!("{name} takes no argument; ignoring {}", words[1..].join(" ")));
-            return Box::pin(run_line(context, current, name, signals)).await;
+            return Err(Failure::usage(format!("{name} takes no argument")));
         }
         Some("exit" | "quit") => return Ok(Next::End),
         Some("pwd") => {
@@ -134,7 +135,9 @@ async fn run_line(
                 .show(&serde_json::json!({ "path": current }), |_| current.clone())
                 .map(|()| Next::Continue);
         }
-        Some("cd") if words.len() > 2 => return Err(Failure::usage("cd takes one path")),
+        Some("cd") if words.len() > 2 || words.iter().any(String::is_empty) => {
+            return Err(Failure::usage("cd takes one path"));
+        }
         Some("cd") => {
             let path = words.get(1).map_or("/", String::as_str);
             let path =
@@ -146,9 +149,10 @@ async fn run_line(
         Some(_) => {}
     }
     let words = rewrite_remote_options(words.into_iter().map(Into::into));
-    let given = directory::within(Line::command(), current).try_get_matches_from(&words);
-    let line = match given.and_then(|given| Line::from_arg_matches(&given)) {
-        Ok(line) => line,
+    let mut root = directory::within(Line::command(), current);
+    let given = root.try_get_matches_from_mut(&words);
+    let line = match given.and_then(|given| Ok((Line::from_arg_matches(&given)?, given))) {
+        Ok((line, given)) => crate::empty_names::check(&root, &given).map(|()| line)?,
         Err(error) if !error.use_stderr() => {
             // clap returns the output of `help` and `--help` as an error. Print it as normal output.
             let is_overview = words.len() == 1;
@@ -188,15 +192,15 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
         }
         return outcome;
     }
-    tokio::select! {
-        outcome = Box::pin(command_line::run(command, context)) => outcome,
-        interrupted = tokio::signal::ctrl_c() => {
-            interrupted?;
-            // In an interactive shell, Ctrl-C cancels only the current command. In a script, it aborts the
-            // whole script, so that later lines do not run without this one.
-            if signals.is_none() { Ok(()) } else { Err(Failure::Silent(130)) }
-        }
-    }
+    let (output, is_interactive) = (context.output, signals.is_none());
+    let outcome = tokio::select! {
+        outcome = Box::pin(command_line::run(command, context)) => return outcome,
+        // In an interactive shell, Ctrl-C cancels only the current command.
+        interrupted = tokio::signal::ctrl_c(), if is_interactive => interrupted.map_err(Failure::from),
+        // A signal aborts a whole script, so that later lines do not run without this one.
+        () = next_signal(signals) => Err(Failure::Silent(130)),
+    };
+    output.finish(outcome)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub async fn run(
         return Err(Failure::unavailable(UNCONFIRMED));
     }
     let signals = Signals::for_job()?;
-    let child = spawn(output, command, environment, fence.as_mut().and_then(Fence::supervisor))?;
+    let child = spawn(command, environment, fence.as_mut().map(Fence::supervisor))?;
     supervise(output, &command[0], child, Job::of, signals, lost, fence).await
 }
 
@@ -87,7 +87,7 @@ async fn supervise(
     })?;
     let mut got_termination_signal = false;
     tokio::pin!(lost);
-    let mut stop_reason = loop {
+    let stop_reason = loop {
         tokio::select! {
             // Losing the lock takes priority over all other events.
             biased;
@@ -112,18 +112,17 @@ async fn supervise(
             }
         }
     };
-    // Print the warning now, because terminating the command can take several seconds. With JSON output, a
+    // Print the reason now, because terminating the command can take several seconds. With JSON output, a
     // single error is reported after the termination instead.
     if output.format == Format::Table {
-        output.warn(&format!("{stop_reason}; terminating {program}"));
+        output.log(&format!("{stop_reason}; terminating {program}"));
     }
     terminate_group(&mut child, &job, &mut fence).await?;
     if let Some(fence) = fence {
         fence.release();
     }
-    if let (Format::Json, Failure::Message { message, .. }) = (output.format, &mut stop_reason) {
-        *message = format!("{message}; {program} was terminated");
-        return Err(stop_reason);
+    if output.format == Format::Json {
+        return Err(stop_reason.after(&format!("{program} was terminated")));
     }
     Err(Failure::Silent(stop_reason.exit_code()))
 }
@@ -135,7 +134,6 @@ async fn supervise(
 /// Fails with exit code 127 if the program is not found, and with 126 if it cannot be started for another
 /// reason. Shells use the same codes.
 pub fn spawn(
-    output: &Output,
     command: &[String],
     environment: &[(&str, String)],
     supervisor: Option<&mut Supervisor>,
@@ -145,8 +143,8 @@ pub fn spawn(
         supervisor.attach(&mut starting)?;
     }
     starting.spawn().map_err(|error| {
-        output.warn(&format!("cannot run {}: {error}", command[0]));
-        Failure::Silent(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
+        let code = if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 };
+        Failure::with_code(code, format!("cannot run {}: {error}", command[0]))
     })
 }
 

@@ -26,8 +26,11 @@ pub const CONFLICT: u8 = 4;
 pub const UNAVAILABLE: u8 = 5;
 /// Exit code: permission denied or authentication failed.
 pub const DENIED: u8 = 6;
-const OTHER: u8 = 1;
+/// Exit code: any other error.
+pub const OTHER: u8 = 1;
 const USAGE: u8 = 2;
+/// The exit code by which shells report SIGPIPE.
+const CLOSED_PIPE: u8 = 141;
 
 /// The reason that a command failed.
 #[derive(Debug)]
@@ -49,7 +52,7 @@ pub enum Failure {
     Silent(u8),
     /// A signal has stopped the command, which has cleaned up. The process ends by that signal.
     Signalled(crate::job::Signal),
-    /// Standard output was closed. Exits successfully without a message.
+    /// Standard output was closed. Exits without a message, as other Unix tools do.
     ClosedPipe,
 }
 
@@ -103,6 +106,21 @@ impl Failure {
     /// Creates a conflict error (exit code 4).
     pub fn conflict(message: impl Into<String>) -> Failure {
         Failure::new("conflict", CONFLICT, message)
+    }
+
+    /// Creates the error of a command that has stopped before it did `harm`, which `--force` confirms (exit code 4).
+    pub fn harm(harm: impl Into<String>) -> Failure {
+        Failure::conflict(harm).with_hint("nothing was changed; if this is intended, pass --force")
+    }
+
+    /// Creates the error of a command whose result lacks the parts that its warnings name.
+    pub(crate) fn incomplete(code: u8) -> Failure {
+        Failure::new("incomplete", code, "the result is incomplete")
+    }
+
+    /// Creates a general error with an exit code that follows the conventions of shells.
+    pub fn with_code(code: u8, message: impl Into<String>) -> Failure {
+        Failure::new("other", code, message)
     }
 
     /// Creates a general error (exit code 1).
@@ -165,12 +183,20 @@ impl Failure {
         self
     }
 
+    /// Adds to the message what the command had done before it failed.
+    pub fn after(mut self, done: &str) -> Failure {
+        if let Failure::Message { message, .. } = &mut self {
+            *message = format!("{message}; {done}");
+        }
+        self
+    }
+
     /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Message { code, .. } | Failure::Silent(code) => *code,
             Failure::Signalled(signal) => signal.exit_code(),
-            Failure::ClosedPipe => 0,
+            Failure::ClosedPipe => CLOSED_PIPE,
         }
     }
 
@@ -424,8 +450,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_no_failure() {
+    fn a_closed_pipe_has_the_status_of_its_signal() {
         let failure = Failure::from(std::io::Error::from(std::io::ErrorKind::BrokenPipe));
-        assert_eq!(failure.exit_code(), 0);
+        assert_eq!(failure.exit_code(), 141);
     }
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use quorate::{Client, ClientBuilder};
 use tokio::sync::watch;
 
-use crate::output::Output;
+use crate::failure::Outcome;
 use crate::supervisor::Supervisor;
 
 /// The longest time between SIGTERM and SIGKILL.
@@ -43,25 +43,19 @@ pub struct Fence {
     /// How long before the session's deadline SIGKILL is sent. This allows for clock drift and for the signal
     /// to take effect.
     margin: Duration,
-    supervisor: Option<Supervisor>,
+    supervisor: Supervisor,
 }
 
 impl Fence {
     /// Creates a fence that tracks the deadline of `client`'s session, and starts a supervisor process.
-    pub fn new(client: &Client, output: &Output) -> Fence {
-        let supervisor = Supervisor::start().inspect_err(|error| {
-            output.warn(&format!(
-                "cannot start a supervisor process: {error}; the command will keep running if quorate is \
-                 killed"
-            ));
-        });
+    pub fn new(client: &Client) -> Outcome<Fence> {
+        let supervisor = Supervisor::start()?;
         let (mut deadlines, timeout) = (client.deadline(), client.session_timeout());
         let deadline = *deadlines.borrow_and_update();
         let grace = GRACE.min(timeout * 35 / 100);
-        let mut fence =
-            Fence { deadlines, deadline, grace, margin: timeout / 20, supervisor: supervisor.ok() };
+        let mut fence = Fence { deadlines, deadline, grace, margin: timeout / 20, supervisor };
         fence.send_deadline();
-        fence
+        Ok(fence)
     }
 
     /// Returns whether it is time to send SIGTERM to the child process, because the session is close to
@@ -71,8 +65,8 @@ impl Fence {
     }
 
     /// Returns the helper process that terminates the child if this process is killed or suspended.
-    pub fn supervisor(&mut self) -> Option<&mut Supervisor> {
-        self.supervisor.as_mut()
+    pub fn supervisor(&mut self) -> &mut Supervisor {
+        &mut self.supervisor
     }
 
     /// Waits until SIGTERM is due.
@@ -98,25 +92,19 @@ impl Fence {
     /// Records that this process has sent SIGTERM to the child process. Returns how long to wait before
     /// sending SIGKILL.
     pub fn terminated(&mut self) -> Duration {
-        if let Some(supervisor) = &mut self.supervisor {
-            supervisor.terminated();
-        }
+        self.supervisor.terminated();
         GRACE.min(self.kill_at().saturating_duration_since(Instant::now()))
     }
 
     /// Stops the supervisor, the helper process that would terminate the child process if this process died.
     /// Call this after the child has exited.
     pub fn release(self) {
-        if let Some(supervisor) = self.supervisor {
-            supervisor.release();
-        }
+        self.supervisor.release();
     }
 
     fn send_deadline(&mut self) {
         let (terminate_at, kill_at) = (self.terminate_at(), self.kill_at());
-        if let Some(supervisor) = &mut self.supervisor {
-            supervisor.set_deadline(terminate_at, kill_at);
-        }
+        self.supervisor.set_deadline(terminate_at, kill_at);
     }
 
     fn kill_at(&self) -> Instant {

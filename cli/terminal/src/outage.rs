@@ -25,7 +25,7 @@ impl Outage {
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
         let state = if self.reasons.is_empty() { "disconnected" } else { "still not connected" };
         if self.reasons.len() < REASONS_MAX && self.reasons.insert(reason.to_string()) {
-            output.warn(&format!("{state}: {reason}; reconnecting"));
+            output.log(&format!("{state}: {reason}; reconnecting"));
         }
     }
 
@@ -38,7 +38,7 @@ impl Outage {
     /// Records that the command is connected, and reports the end of an outage.
     pub fn end(&mut self, output: &Output) {
         if !std::mem::take(self).reasons.is_empty() {
-            output.warn("reconnected");
+            output.log("reconnected");
         }
     }
 }

@@ -26,6 +26,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
 
 use crate::binary::Binary;
+use crate::failure::{Failure, Outcome};
 use crate::fence::GRACE;
 
 /// The command-line argument that makes `quorate` run as a supervisor process.
@@ -47,8 +48,13 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts the supervisor process.
-    pub fn start() -> io::Result<Supervisor> {
+    /// Starts the supervisor process. Without one, no command may run, because it could outlive this process.
+    pub fn start() -> Outcome<Supervisor> {
+        Supervisor::spawn()
+            .map_err(|error| Failure::other(format!("cannot start a supervisor process: {error}")))
+    }
+
+    fn spawn() -> io::Result<Supervisor> {
         // On Linux, use /proc/self/exe, which stays valid even if an upgrade replaces the binary on disk.
         let program =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };

@@ -6,13 +6,14 @@ use std::ffi::OsStr;
 use std::io::Read;
 use std::path::Path;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{TypedValueParser, ValueParserFactory};
 use quorate::Credential;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX};
-use quorate_core::access::acl::AclEntry;
+use quorate_core::access::acl::{AclEntry, is_digest_hash};
 use quorate_core::access::jwt::{check_size, is_jwt};
 use quorate_core::id::SessionId;
 use quorate_core::text::{HostPort, decode};
@@ -35,6 +36,24 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Converts a duration to the milliseconds of a request's field, saturating at the maximum.
 pub fn milliseconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Whether standard input holds the script of `quorate shell`.
+static IS_STDIN_A_SCRIPT: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`stdin`] fail from now on.
+pub fn reserve_stdin_for_script() {
+    IS_STDIN_A_SCRIPT.store(true, Ordering::Relaxed);
+}
+
+/// Returns standard input, for a command that reads its data from there.
+pub fn stdin() -> Result<std::io::Stdin, Failure> {
+    match IS_STDIN_A_SCRIPT.load(Ordering::Relaxed) {
+        true => {
+            Err(Failure::usage("this command cannot read standard input, which holds the shell's script"))
+        }
+        false => Ok(std::io::stdin()),
+    }
 }
 
 /// A data argument: literal text, `@FILE`, or `-` for standard input.
@@ -71,7 +90,7 @@ impl DataArgument {
             },
             DataArgument::Stdin => {
                 let mut bytes = Vec::new();
-                std::io::stdin()
+                stdin()?
                     .read_to_end(&mut bytes)
                     .map_err(|error| Failure::other(format!("cannot read standard input: {error}")))?;
                 Ok(bytes.into())
@@ -233,6 +252,13 @@ pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
         "x509" | "spiffe" | "user" | "token" | "jwt" | "jwt-group" => {
             quorate_ca::identity::parse(&format!("{scheme}:{id}"))?.id
         }
+        "digest"
+            if !id.split_once(':').is_some_and(|(user, hash)| !user.is_empty() && is_digest_hash(hash)) =>
+        {
+            return Err(
+                "expected digest:USER:HASH:PERMISSIONS, with the hash that `quorate auth` prints".into()
+            );
+        }
         _ => id.into(),
     };
     Ok(AclEntry { permissions, scheme: scheme.into(), id })
@@ -247,15 +273,6 @@ pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
 /// Parses a node's path, which may end in a slash, as after completion in a shell. The cluster checks the rest.
 pub fn parse_node_path(text: &str) -> Result<String, Infallible> {
     Ok(text.strip_suffix('/').filter(|rest| !rest.is_empty() && !rest.ends_with('/')).unwrap_or(text).into())
-}
-
-/// Like [`parse_node_path`], for a command without a default path. The cluster would take an empty path for the root.
-pub fn parse_required_path(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() {
-        return Err("the path is empty, as with an unset variable; the root is /");
-    }
-    let Ok(path) = parse_node_path(text);
-    Ok(path)
 }
 
 /// Parses HOST:PORT.
@@ -328,14 +345,19 @@ mod tests {
 
     #[test]
     fn acl_entries_round_trip() {
-        for text in
-            ["world:anyone:cdrwa", "digest:alice:aGFzaA==:rw", "ip:10.0.0.0/8:r", "auth::ca", "ip:::1:r"]
-        {
+        for text in [
+            "world:anyone:cdrwa",
+            "digest:alice:aYXlLOpEooaV1cRAvUL1fp9Qt7E=:rw",
+            "ip:10.0.0.0/8:r",
+            "auth::ca",
+            "ip:::1:r",
+        ] {
             let entry = parse_acl_entry(text).expect(text);
             let letters = entry.permissions.to_string();
             assert_eq!(format!("{}:{}:{letters}", entry.scheme, entry.id), text);
         }
-        for text in ["", "world", "world:anyone", "world:anyone:", "world:anyone:x"] {
+        for text in ["", "world", "world:anyone", "world:anyone:", "world:anyone:x", "digest:bob:password:r"]
+        {
             assert!(parse_acl_entry(text).is_err(), "{text}");
         }
     }

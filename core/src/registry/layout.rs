@@ -65,7 +65,7 @@ impl ServiceName {
         format!("{}/instances/{id}", self.path())
     }
 
-    /// Returns the path of the node that records that the ephemeral instance `id` is in maintenance. The node
+    /// Returns the path of the node that records that the instance `id` is in maintenance. The node
     /// outlives the instance, so that the instance is still in maintenance after a restart.
     pub fn maintenance_path(&self, id: &str) -> String {
         format!("{}/maintenance-{id}", self.path())

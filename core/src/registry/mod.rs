@@ -35,6 +35,8 @@
 
 mod address;
 pub mod catalog;
+#[doc(hidden)]
+pub mod check_secrets;
 pub mod configuration;
 mod entries;
 pub mod exclusion;
@@ -51,6 +53,7 @@ pub mod locality;
 pub mod names;
 pub mod ownership;
 mod parsed;
+pub mod plain_writes;
 pub mod plan;
 pub mod policy;
 pub mod probe;

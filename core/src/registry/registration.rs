@@ -121,7 +121,7 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
 
 /// Builds the write that changes a registered instance's mode. It updates the instance like [`change`], and
 /// also creates, updates or deletes the [maintenance node](ServiceName::maintenance_path), a znode that keeps
-/// an ephemeral or synced instance in maintenance across restarts. `has_marker` is whether that znode exists.
+/// the instance in maintenance across drains and restarts. `has_marker` is whether that znode exists.
 ///
 /// # Errors
 /// Fails if [`validate`] rejects the instance.
@@ -131,12 +131,8 @@ pub fn change_mode(
     instance: &Instance,
     has_marker: bool,
 ) -> Result<Operation, Error> {
-    // Such a record disappears while its process restarts.
-    let is_transient = existing.owner != SessionId(0) || super::source::of(&existing.instance).is_some();
     let marker = match instance.mode {
-        Mode::Maintenance if has_marker || is_transient => {
-            Some(write_maintenance(service, instance, has_marker))
-        }
+        Mode::Maintenance => Some(write_maintenance(service, instance, has_marker)),
         Mode::Serving if has_marker => {
             Some(MultiOperation::Delete { path: service.maintenance_path(&instance.id), version: -1 })
         }

@@ -257,7 +257,9 @@ fn a_value_is_mirrored_by_content_after_each_restore_of_one_backup() -> Result<(
             assert_eq!(run_json(&east, "config history db").await?[1]["data"], content);
             wait(&east, "link show west", |link| link["state"] == "connected").await?;
         }
-        run_json(&west, "set /quorate/config/db direct").await?;
+        // Only an admin's copy can change a value without a revision.
+        run_json(&west, "create /direct direct").await?;
+        run_json(&west, "cp /direct /quorate/config/db").await?;
         wait(&east, "config get db", |value| value["data"] == "direct").await.map(drop)
     })
 }
@@ -328,8 +330,9 @@ fn on_a_slow_disk_a_removal_overtakes_the_mirroring_of_many_values() -> Result<(
         }
         let client =
             quorate::Client::builder().endpoints(west.endpoints()).connect().await.expect("the member is up");
-        let values = (0..VALUES)
-            .map(|number| client.create(&format!("/quorate/config/v.{number}"), "x").into_future());
+        let client = &client;
+        let values =
+            (0..VALUES).map(|number| async move { client.config(&format!("v.{number}"))?.put("x").await });
         futures_util::future::try_join_all(values).await.expect("the member is up");
         run_json(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
         let count = |listed: &Value| listed.to_string().matches("\"v.").count();

@@ -19,7 +19,7 @@ const CHANGES: [&str; 13] = [
     "heartbeat web c --health critical",
     "maintenance web a --reason repairs",
     "heartbeat web b --health warning",
-    "policy web --route= --identity web.default",
+    "policy web --route= --identity web.default --force",
     "deregister web a",
     "deregister web b",
     "deregister web c",

@@ -72,11 +72,13 @@ pub fn replay(
         if output.status.code() != Some(step.exit) {
             let found = format!("was {}, is {}: {error}", step.exit, output.status);
             incompatibilities.push(Incompatibility { name: format!("{command}: exit status"), found });
-            continue;
         }
-        compare(&step.out, &documents(&output.stdout), &command, &mut incompatibilities);
+        // A partial result is an addition to a failure that printed nothing.
+        if step.exit == 0 || step.out != Value::Array(Vec::new()) {
+            compare(&step.out, &documents(&output.stdout), &command, &mut incompatibilities);
+        }
         if let Some(expected) = &step.error {
-            let first = error.lines().next().unwrap_or_default();
+            let first = error.lines().find(|line| !line.starts_with(r#"{"warning":"#)).unwrap_or_default();
             compare(
                 expected,
                 &serde_json::from_str(first).unwrap_or_default(),

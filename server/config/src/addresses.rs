@@ -60,7 +60,7 @@ pub(super) fn is_loopback(address: &str) -> bool {
 /// Parses the value of `initial_cluster`, such as `1=peer/client,2=peer/client`.
 pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
     let mut initial_members = BTreeMap::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in text.split(',').map(str::trim) {
         let parsed = part.split_once('=').and_then(|(id, addresses)| {
             let id: u64 = id.trim().parse().ok().filter(|id| *id > 0)?;
             let (peer, client) = addresses.split_once('/')?;

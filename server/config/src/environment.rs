@@ -1,5 +1,7 @@
 //! Finds `QUORATE_*` environment variables that set no key, so that a misspelt one does not go unnoticed.
 
+use std::fmt;
+
 use clap::{Args, Command};
 
 use super::Settings;
@@ -29,20 +31,41 @@ const OTHERS: &[&str] = &[
     "ZSTD",
 ];
 
-/// Returns a warning for each unknown `QUORATE_*` variable in `names`. Each warning suggests the valid
-/// variable with the most similar name.
-pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
+/// A `QUORATE_*` variable that sets no key.
+#[derive(Debug)]
+pub struct UnknownVariable {
+    name: String,
+    /// The valid variable with the most similar name.
+    nearest: String,
+}
+
+impl UnknownVariable {
+    /// Returns whether the name is so similar to a valid one that it was probably meant to be that.
+    pub fn is_misspelt(&self) -> bool {
+        let slips_max = ((self.nearest.len() - PREFIX.len()) / 4).min(3);
+        strsim::levenshtein(&self.name, &self.nearest) <= slips_max
+    }
+}
+
+impl fmt::Display for UnknownVariable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "unknown environment variable {}; the most similar one is {}", self.name, self.nearest)
+    }
+}
+
+/// Returns the unknown `QUORATE_*` variables among `names`.
+pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<UnknownVariable> {
     let command = Settings::augment_args(Command::new("quorated"));
     let known: Vec<&str> = command.get_arguments().filter_map(|key| key.get_env()?.to_str()).collect();
     let is_unknown = |name: &String| {
         !known.contains(&name.as_str()) && name.strip_prefix(PREFIX).is_some_and(|rest| !is_for_others(rest))
     };
-    let warning = |name: String| {
+    let with_nearest = |name: String| {
         let nearest =
-            known.iter().copied().min_by_key(|known| strsim::levenshtein(known, &name)).unwrap_or_default();
-        format!("ignoring the unknown environment variable {name}; the most similar one is {nearest}")
+            known.iter().min_by_key(|known| strsim::levenshtein(known, &name)).expect("there are keys");
+        UnknownVariable { nearest: (*nearest).into(), name }
     };
-    names.filter(is_unknown).map(warning).collect()
+    names.filter(is_unknown).map(with_nearest).collect()
 }
 
 /// Returns whether the variable `QUORATE_<name>` has a known use other than setting a configuration key. Some
@@ -61,6 +84,8 @@ mod tests {
         let names = "PATH QUORATE_DATA_DIR QUORATE_ENDPOINTS QUORATE_PORT_7400_TCP QUORATE_SERVICE_HOST QUORATE_ADMIN_ACESS";
         let warnings = unknown_variables(names.split(' ').map(String::from));
         assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(warnings[0].ends_with("QUORATE_ADMIN_ACESS; the most similar one is QUORATE_ADMIN_ACCESS"));
+        assert!(warnings[0].to_string().ends_with("ACESS; the most similar one is QUORATE_ADMIN_ACCESS"));
+        assert!(warnings[0].is_misspelt());
+        assert!(!unknown_variables(["QUORATE_BIN".into()].into_iter())[0].is_misspelt());
     }
 }

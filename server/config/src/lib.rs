@@ -12,6 +12,7 @@ mod consul;
 mod dns;
 mod environment;
 mod error;
+mod exposure;
 mod join;
 pub mod keytab;
 mod listen_addresses;
@@ -42,8 +43,9 @@ use quorate_transport::security::AdminAccess;
 use quorate_zookeeper::settings::ZooKeeperSettings;
 
 pub use self::acceptors::Acceptors;
-pub use self::environment::unknown_variables;
+pub use self::environment::{UnknownVariable, unknown_variables};
 pub use self::error::{ConfigError, invalid};
+pub use self::exposure::Exposure;
 pub use self::join::DefaultAccess;
 pub use self::listen_addresses::check_addresses;
 pub use self::paths::check_literal;
@@ -123,6 +125,8 @@ pub struct Config {
     pub security_settings: Vec<String>,
     /// The path of the audit log and its maximum total size in bytes, if auditing is enabled.
     pub audit_log: Option<(PathBuf, u64)>,
+    /// What the settings leave open, for [`Config::check_exposure`].
+    pub exposure: Exposure,
     /// Whether the audit log also records reads.
     pub audit_reads: bool,
 }

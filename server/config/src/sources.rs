@@ -36,7 +36,12 @@ impl Settings {
     ) -> Result<(Settings, Vec<String>), ConfigError> {
         let exported = std::env::var_os(SHARED_KEY).map(PathBuf::from);
         let shared_key = self.tls_key.take_if(|key| exported.as_ref() == Some(key));
+        self.check_not_empty()?;
         let (mut settings, mut warnings) = complete(self)?;
+        // In a zoo.cfg, ZooKeeper's rules say what an empty value means.
+        if settings.zoo_cfg_source.is_none() {
+            settings.check_not_empty()?;
+        }
         if settings.audit_reads == Some(true) && settings.audit_log.is_none() {
             warnings.push("audit_reads has no effect without audit_log".into());
         }

@@ -8,9 +8,36 @@ use clap::ValueEnum;
 use quorate_transport::security::cipher_suites::TlsVersion;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 
-use super::{DefaultAccess, Settings, zoo_cfg_table};
+use super::{ConfigError, DefaultAccess, Settings, invalid, zoo_cfg_table};
+
+/// The keys for which the empty value means "none", unlike their default.
+const MAY_BE_EMPTY: [&str; 6] = [
+    "check_targets",
+    "http_hosts",
+    "console_hosts",
+    "consul_hosts",
+    "zookeeper_commands",
+    "zookeeper_advertise",
+];
 
 impl Settings {
+    /// Rejects an empty value, and an empty item of a list, which is what an unset variable leaves.
+    pub(super) fn check_not_empty(&mut self) -> Result<(), ConfigError> {
+        for (key, value) in self.values_mut() {
+            let Some(text) = value.as_text().map(str::trim) else { continue };
+            if text.is_empty() && !MAY_BE_EMPTY.contains(&key) {
+                return Err(invalid(
+                    key,
+                    "is empty, as with an unset variable; give it a value, or leave it out",
+                ));
+            }
+            if !text.is_empty() && text.split(',').any(|item| item.trim().is_empty()) {
+                return Err(invalid(key, "has an empty item, as with an unset variable"));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns these settings as a configuration file, or `None` unless reading that gives the same settings.
     pub fn to_toml(&self) -> Option<String> {
         let mut settings = Settings { zoo_cfg_source: None, ..self.clone() };
@@ -60,11 +87,19 @@ pub(super) trait Value {
     fn as_path_mut(&mut self) -> Option<&mut PathBuf> {
         None
     }
+
+    fn as_text(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl Value for String {
     fn literal(&self) -> String {
         serde_json::json!(self).to_string()
+    }
+
+    fn as_text(&self) -> Option<&str> {
+        Some(self)
     }
 }
 

@@ -174,9 +174,11 @@ const DRAIN_MS: u32 = 30_000;
 
 /// Sets an instance's mode to serving, draining or maintenance.
 pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
+    let name = find_name(&principal, &query.namespace, &query.service)?;
+    let takes_window = principal.discovery().instances().takes_drain_window(&name, &query.instance);
     let mode = match query.mode.as_deref() {
         Some("serving") => Mode::Serving,
-        Some("draining") => Mode::Draining { window_ms: DRAIN_MS },
+        Some("draining") => Mode::Draining { window_ms: if takes_window { DRAIN_MS } else { 0 } },
         Some("maintenance") => Mode::Maintenance,
         other => {
             return Err(Error::bad_arguments(format!(
@@ -185,7 +187,6 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
             .into());
         }
     };
-    let name = find_name(&principal, &query.namespace, &query.service)?;
     let changed = principal
         .discovery()
         .instances()

@@ -23,7 +23,7 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
     let (instance, alias) = service_definition::parse(call, fields, &node)?;
     let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
-    // Clients repeat their registration, which must not undo an operator's maintenance or drain.
+    // Clients repeat their registration, which must not undo an operator's maintenance, or their own process's drain.
     let inheritance = match call.flag("replace-existing-checks")? {
         Some(true) => Inheritance::Mode,
         _ => Inheritance::ModeAndChecks,
@@ -78,6 +78,10 @@ async fn create_shared_parents(call: &Call<'_>, service: &ServiceName) -> Result
 fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) -> bool {
     let Some(entry) = call.directory().service(service).parsed(&instance.id).cloned() else { return false };
     let (mut instance, existing) = (instance.clone(), &entry.instance);
+    // The drained process has stopped, so this is its successor.
+    if matches!(existing.mode, Mode::Draining { .. }) && existing.health == Health::Critical {
+        return false;
+    }
     instance.init_health(Some(existing));
     instance.set_mode(existing.mode, existing.maintenance_reason());
     let may_write = || {
@@ -124,7 +128,7 @@ pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
 }
 
 async fn remove_instance(call: &Call<'_>, service: &ServiceName, id: &str) -> Result<(), Error> {
-    call.discovery().instances().deregister(service, id, None, None, &call.identities).await.map(drop)
+    call.discovery().instances().leave(service, id, &call.identities).await
 }
 
 /// Fails if `elsewhere` has instances of other nodes with the id, because success would suggest their removal.
@@ -164,10 +168,11 @@ async fn set_mode(call: &Call<'_>, service: &ServiceName, entry: &Entry, mode: M
         Mode::Maintenance => instance.maintenance_reason().to_owned(),
         _ => call.nonempty("reason").unwrap_or_default().replace(char::is_control, " "),
     };
-    call.discovery()
-        .instances()
-        .set_mode(service, &instance.id, mode, &reason, None, &call.identities)
-        .await?;
+    let instances = call.discovery().instances();
+    match mode {
+        Mode::Maintenance => instances.pause(service, &instance.id, &reason, &call.identities).await?,
+        _ => instances.set_mode(service, &instance.id, mode, "", None, &call.identities).await?,
+    };
     Ok(())
 }
 

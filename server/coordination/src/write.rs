@@ -29,7 +29,8 @@ use quorate_core::operations::description::Feature;
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::Consistency;
 use quorate_core::operations::step::{Rights, Step};
-use quorate_core::registry::shards;
+use quorate_core::registry::layout::{self, RegistryPath};
+use quorate_core::registry::{Instance, plain_writes, shards};
 use quorate_core::state::Caller;
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::Usage;
@@ -152,12 +153,31 @@ impl Writes {
         if roles::touches_admin_only(operation) {
             self.validate_role_write(operation, identities)?;
         }
+        self.check_probes(operation, identities)?;
+        // The leader's own writes come from the API, and must go on if an earlier release has stored a bad record.
+        if self.fence.is_none() && plain_writes::needs_check(operation) {
+            self.local.with_state(|state| plain_writes::check(state, operation, identities))?;
+        }
         if shards::needs_check(operation) {
             self.local.with_state(|state| shards::check_write(state, operation, identities))?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
             self.local.with_state(|state| validation::check_quota_paths(state, operation))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a client from using the members' place in the network through the checks of an instance that it writes.
+    fn check_probes(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        for (path, data) in operation.written_data().filter(|(path, _)| path.starts_with(layout::ROOT)) {
+            let RegistryPath::Instance(..) = layout::classify(path) else { continue };
+            let Ok(instance) = Instance::decode(data) else { continue };
+            let stored = || self.local.with_state(|state| Instance::decode(state.peek(path)?.1?).ok());
+            let checked = self.limits.check_targets.check_requests(&instance, stored, identities);
+            if checked.is_err() && !self.authorizer.acts_as(Role::Operator, identities) {
+                return checked;
+            }
         }
         Ok(())
     }

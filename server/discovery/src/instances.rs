@@ -1,14 +1,16 @@
 //! Changes and removes registered instances: their weight, mode and health checks.
 //!
-//! An instance in maintenance stays in maintenance when it registers again. An ephemeral instance's znode disappears when
-//! its process restarts, so maintenance is also recorded in a [persistent node](ServiceName::maintenance_path).
+//! An operator's maintenance outlasts a drain and a restart, during which the instance's znode may disappear. So it is
+//! also recorded in a [persistent node](ServiceName::maintenance_path).
 
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::{HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration};
+use quorate_core::registry::{
+    Entry, HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration, source,
+};
 
 use crate::resumption::has_history;
 use crate::writer::Writer;
@@ -42,12 +44,7 @@ impl Instances {
         if owner.is_some() && current.as_ref().map(|entry| entry.owner) != owner {
             return Ok(Zxid(0));
         }
-        let mut registered_at = current.map(|entry| entry.registered);
-        let removal = |entry: &ParsedEntry| {
-            let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
-            Ok(is_same.then(|| plan::deregister(service, entry)))
-        };
-        let zxid = match self.writer.change_current_entry(service, id, identities, request, removal).await {
+        let zxid = match self.remove(service, id, request, identities, current.as_deref()).await {
             Err(error) if error.kind == ErrorKind::NoNode => {
                 return Ok(self
                     .delete_maintenance_marker(service, id, request, identities)
@@ -61,6 +58,59 @@ impl Instances {
             return Ok(zxid);
         }
         Ok(self.delete_maintenance_marker(service, id, None, identities).await?.unwrap_or(zxid))
+    }
+
+    /// Removes an instance on behalf of its own process, which does not end an operator's maintenance.
+    pub async fn leave(&self, service: &ServiceName, id: &str, identities: &[Identity]) -> Result<(), Error> {
+        self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
+        match self.remove(service, id, None, identities, None).await {
+            Err(error) if error.kind != ErrorKind::NoNode => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the current registration, but not one that replaces it meanwhile.
+    async fn remove(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        request: Option<&RequestId>,
+        identities: &[Identity],
+        current: Option<&Entry>,
+    ) -> Result<Zxid, Error> {
+        let mut registered_at = current.map(|entry| entry.registered);
+        let removal = |entry: &ParsedEntry| {
+            let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
+            Ok(is_same.then(|| plan::deregister(service, entry)))
+        };
+        self.writer.change_current_entry(service, id, identities, request, removal).await
+    }
+
+    /// Puts an instance into maintenance on behalf of its own process. That ends when the instance is deregistered.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance is not registered; `BadArguments` or `TooLarge` if `reason` is invalid.
+    pub async fn pause(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        reason: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let change = |entry: &ParsedEntry| {
+            let mut instance = entry.instance.clone();
+            instance.set_mode(Mode::Maintenance, reason);
+            plan::update(service, entry, &instance).map(Some)
+        };
+        self.writer.change_entry(service, id, identities, change).await
+    }
+
+    /// Returns whether a drain may remove the instance after a window. Through Consul's API, a restarted process can
+    /// look exactly like its predecessor, and would be removed in its place.
+    pub fn takes_drain_window(&self, service: &ServiceName, id: &str) -> bool {
+        let is_consuls =
+            |entry: &Entry| entry.instance.alias().is_some() && source::of(&entry.instance).is_none();
+        !self.writer.directory.service(service).entry(id).is_some_and(|entry| is_consuls(entry))
     }
 
     /// Changes an instance's weight.
@@ -83,7 +133,7 @@ impl Instances {
 
     /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
     ///
-    /// An ephemeral instance remains in maintenance after its registration has ended. Setting
+    /// An instance remains in maintenance after its registration has ended. Setting
     /// [`Mode::Serving`] ends the maintenance even in that case. Maintenance can also begin then, while the change log
     /// shows that the id is no mistake. A retry with the same `request` changes nothing.
     ///
@@ -100,6 +150,13 @@ impl Instances {
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
+        if matches!(mode, Mode::Draining { window_ms: 1.. }) && !self.takes_drain_window(service, id) {
+            self.writer.directory.check_readable(service, identities)?;
+            return Err(Error::bad_arguments(format!(
+                "{id} is registered through Consul's API, so a drain's window could remove its next process: drain \
+                 it without a window, and deregister it once it has stopped"
+            )));
+        }
         let change = |entry: &ParsedEntry| {
             let mut instance = entry.instance.clone();
             instance.set_mode(mode, reason);

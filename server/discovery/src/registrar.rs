@@ -220,9 +220,12 @@ impl Registrar {
             return true;
         }
         match lifetime {
-            // An instance of Consul's API has no maintenance node to inherit. If this member lags and the instance
-            // does exist, the create fails and is retried as a change.
-            Lifetime::Persistent => instance.alias().is_none(),
+            // Consul's clients register often. If this member lags and the instance does exist, the create fails and
+            // is retried as a change. Only a maintenance node that this member has may be out of date.
+            Lifetime::Persistent => {
+                instance.alias().is_none()
+                    || self.writer.directory.maintenance_marker(service, &instance.id).is_some()
+            }
             // Opening the session is a write, after which this member has caught up. Only a rejection before that
             // write could rest on stale state.
             Lifetime::Leased { .. } => {

@@ -1,5 +1,5 @@
 //! The leader's upkeep of the [sources](source) that have no syncer: it marks their instances as stale, and deletes
-//! those of a removed source.
+//! those of a removed source, with their maintenance nodes.
 //!
 //! Every write is conditional on what was read. If one still overtakes a returning syncer, that syncer repairs it.
 
@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_coordination::Coordinator;
-use quorate_core::error::Error;
-use quorate_core::operations::command::{MultiOperation, Operation};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{Child, ReadResult};
 use quorate_core::operations::request::{ChildFields, ReadRequest};
-use quorate_core::registry::names::check_label;
+use quorate_core::registry::layout::{self, RegistryPath, classify};
+use quorate_core::registry::names::{check_label, scoped_label};
 use quorate_core::registry::source::{self, SourceRecord};
-use quorate_core::registry::{Entry, Service, registration};
+use quorate_core::registry::{Entry, Instance, Service, ServiceName, registration};
+use quorate_core::state::State;
 use tokio::time::Instant;
 
 use crate::directory::feed::{ChangeFeed, Changed};
@@ -114,6 +116,9 @@ impl Upkeep {
                 abandoned.stale.insert(source.name.clone());
             }
         }
+        for name in &abandoned.removed {
+            self.end_maintenance(name).await?;
+        }
         self.scan(abandoned).await?;
         for Source { name, version, .. } in sources.iter().filter(|source| source.record.is_removed) {
             self.write(Operation::DeleteRecursive {
@@ -144,6 +149,24 @@ impl Upkeep {
             .is_ok()
     }
 
+    /// Deletes the maintenance nodes of a removed source's instances, before the records that show whose they are.
+    async fn end_maintenance(&self, name: &str) -> Result<(), Error> {
+        let paths = |state: &State| Vec::from_iter(state.scan(layout::ROOT, None).map(|node| node.path));
+        for path in self.leader.view().with_state(paths) {
+            let RegistryPath::Unrecognized(service) = classify(&path) else { continue };
+            let Some(id) = path.strip_prefix(&service.maintenance_path("")) else { continue };
+            let is_own = match self.directory.service(&service).entry(id) {
+                Some(entry) => source::of(&entry.instance) == Some(name),
+                None => is_derived_from(name, id),
+            };
+            if is_own {
+                self.write(Operation::Delete { path, version: -1 }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if an instance of a removed source remains.
     async fn scan(&mut self, abandoned: Abandoned) -> Result<(), Error> {
         let is_any_abandoned = abandoned != Abandoned::default();
         if !is_any_abandoned && !self.has_marks {
@@ -163,17 +186,52 @@ impl Upkeep {
             }
             Changed::Only(services) => services,
         };
-        let mut outcome = Ok(());
+        // One service's failure must not hold up the others, and a failed mark must not hold up a removal.
+        let mut removed = Ok(());
+        let mut marked = Ok(());
         for service in services {
             self.has_marks |= service.parsed_entries().any(|entry| entry.is_stale && !entry.is_imported());
-            for batch in abandoned.writes(&service).chunks(BATCH_MAX) {
-                // One service's failure, such as a full quota, must not hold up the others.
-                outcome = outcome.and(self.write(Operation::Multi(batch.concat())).await);
+            let Changes { removals, marks } = abandoned.changes(&service);
+            for batch in removals.chunks(BATCH_MAX) {
+                removed = removed.and(self.write_all(batch.iter().cloned().map(Ok)).await);
+            }
+            for batch in marks.chunks(BATCH_MAX) {
+                marked = marked.and(self.mark(service.name(), batch).await);
             }
         }
-        outcome?;
-        self.scanned = Some((abandoned, feed));
+        removed?;
+        match marked {
+            Ok(()) => self.scanned = Some((abandoned, feed)),
+            Err(error) => tracing::debug!(%error, "failed to mark instances as stale; retrying"),
+        }
         Ok(())
+    }
+
+    /// Replaces each entry's record with its stale form.
+    async fn mark(&self, service: &ServiceName, marks: &[(&Entry, Instance)]) -> Result<(), Error> {
+        let whole = marks.iter().map(|(entry, stale)| registration::change(service, entry, stale));
+        match self.write_all(whole).await {
+            Err(error) if error.kind == ErrorKind::QuotaExceeded => {}
+            written => return written,
+        }
+        // A full quota has no room for the mark, but admits the change of health, which is what moves the traffic.
+        let health_only = marks.iter().filter_map(|(entry, stale)| {
+            let unmarked = Instance { metadata: entry.instance.metadata.clone(), ..stale.clone() };
+            (unmarked != entry.instance).then(|| registration::change(service, entry, &unmarked))
+        });
+        self.write_all(health_only).await
+    }
+
+    /// Writes the transactions of several instances as one.
+    async fn write_all(&self, writes: impl Iterator<Item = Result<Operation, Error>>) -> Result<(), Error> {
+        let mut all = Vec::new();
+        for write in writes {
+            // A record lacks space for the mark only if no syncer has written it.
+            if let Ok(Operation::Multi(operations)) = write {
+                all.extend(operations);
+            }
+        }
+        if all.is_empty() { Ok(()) } else { self.write(Operation::Multi(all)).await }
     }
 
     async fn write(&self, operation: Operation) -> Result<(), Error> {
@@ -182,8 +240,8 @@ impl Upkeep {
 }
 
 impl Abandoned {
-    /// Returns the operations for each instance of `service` that must change.
-    fn writes(&self, service: &Service) -> Vec<Vec<MultiOperation>> {
+    /// Returns what must change in `service`.
+    fn changes<'a>(&self, service: &'a Service) -> Changes<'a> {
         let is_in = |sources: &BTreeSet<String>, entry: &Entry| {
             !entry.is_imported() && source::of(&entry.instance).is_some_and(|name| sources.contains(name))
         };
@@ -194,19 +252,31 @@ impl Abandoned {
         let is_current = |entry: &Entry| !is_stale(entry) && !is_in(&self.removed, entry);
         let has_others =
             service.parsed_entries().any(|entry| is_current(entry) && entry.state().status().is_usable());
-        let mut writes = Vec::new();
+        let mut changes = Changes::default();
         for entry in service.parsed_entries().filter(|entry| !entry.is_imported() && !is_current(entry)) {
             let stale = source::to_stale(&entry.instance, has_others);
-            let write = match is_in(&self.removed, entry) {
-                true => Ok(registration::deregister(service.name(), entry)),
-                false if stale == entry.instance => continue,
-                false => registration::change(service.name(), entry, &stale),
-            };
-            // A record lacks space for the mark only if no syncer has written it.
-            if let Ok(Operation::Multi(operations)) = write {
-                writes.push(operations);
+            if is_in(&self.removed, entry) {
+                changes.removals.push(registration::deregister(service.name(), entry));
+            } else if stale != entry.instance {
+                changes.marks.push((entry, stale));
             }
         }
-        writes
+        changes
     }
+}
+
+/// The writes for one service.
+#[derive(Default)]
+struct Changes<'a> {
+    removals: Vec<Operation>,
+    /// The entries to replace, each with its stale record.
+    marks: Vec<(&'a Entry, Instance)>,
+}
+
+/// Returns whether the source `name` has derived `id` from a pod's name, or from an IPv4 address and a port.
+fn is_derived_from(name: &str, id: &str) -> bool {
+    let (words, _hash) = id.rsplit_once('-').unwrap_or_default();
+    let (host, port) = words.rsplit_once('-').unwrap_or_default();
+    let originals = [words.into(), format!("{host}:{port}"), format!("{}:{port}", host.replace('-', "."))];
+    originals.iter().any(|original| scoped_label(name, original) == id)
 }

@@ -115,7 +115,9 @@ def test_the_console_finds_what_find_does_and_counts_the_rest(stack):
     cluster.cli.run("--auth=digest:ann:secret", "create", "/both/private", "--acl=auth::cdrwa")
     with urlopen(f"http://{cluster.addresses('console')[0]}/api/search?path=/both&text=%22port%22:1") as response:
         result = json.load(response)
-    found = cluster.cli.run("find", "/both", '--value="port":1').split()
+    search = cluster.cli.attempt("find", "/both", '--value="port":1')
+    assert search.returncode == 1, search
+    found = search.stdout.split()
     assert [hit["path"] for hit in result["found"]] == found == ["/both/packed", "/both/raw"]
     assert [result.get(gap) for gap in ("undecoded", "binary", "denied")] == [1, 1, 1]
 
@@ -161,9 +163,10 @@ def test_find_searches_decoded_values_and_reports_the_others(cluster, put):
     put("/find/unknown", b"\0\1")
 
     result = cli.attempt("find", "/find", "--value", "db-")
-    assert result.stdout.split() == ["/find/a", "/find/b"]
+    assert (result.returncode, result.stdout.split()) == (1, ["/find/a", "/find/b"])
     assert "cannot search /find/damaged: its gzip data is damaged" in result.stderr
     assert "searched only as raw bytes: 1" in result.stderr
+    cli.run("delete", "/find/damaged")
     assert cli.run("find", "/find", "--value-regex", "(?i)DB-[2-9]") == "/find/b\n"
     assert cli.run("find", "/find", "--where", "port!=2", "--field", "host") == "/find/a\tdb-1\n"
     assert cli.run("find", "/find", "--where", "1.2=16000", "--data").startswith("/find/c\t[HBase, protobuf] {")
@@ -234,7 +237,9 @@ def test_history_shows_the_latest_changes_and_how_far_back_they_reach(cluster):
         ("changed", "two", False),
         ("created", "one", False),
     ]
-    latest = cli("history", "/history", "-r", "-n", 1)
+    incomplete = cli.attempt("--output", "json", "history", "/history", "-r", "-n", 1)
+    assert incomplete.returncode == 6, incomplete
+    latest = json.loads(incomplete.stdout)
     assert (len(latest["changes"]), latest["more"], latest["denied"]) == (1, True, True)
     assert "has all changes of the cluster, since 2" in cli.run("history", "/history")
     cli.denial("history", "/history/private")

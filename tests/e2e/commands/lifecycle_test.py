@@ -15,7 +15,7 @@ from support.programs import Program
 from .origins import Consul, Kubernetes, Library, ZooKeeper
 
 pytestmark = pytest.mark.cluster(1, "--console-writes=true", frontends=["consul", "console"])
-NOT_FOUND = 3
+USAGE, NOT_FOUND = 2, 3
 
 
 @pytest.fixture(
@@ -50,10 +50,32 @@ def test_maintenance_lasts_until_it_is_ended(origin):
     instance_id = origin.start()["id"]
     assert command(origin, "maintenance", instance_id, "--reason=disk") == 0
     assert origin.start()["status"] == "maintenance"
-    origin.crash()
+    assert command(origin, "drain", instance_id) == 0
+    assert origin.start()["status"] == "maintenance"
+    origin.leave()
     successor = origin.start()
     assert [successor.get(field) for field in ("status", "maintenance_reason")] == ["maintenance", "disk"]
     assert command(origin, "resume", instance_id) == 0
+    origin.leave()
+    assert origin.start()["status"] == "passing"
+
+
+def test_a_persistent_instance_keeps_its_maintenance_through_a_drain(cluster):
+    register = ["service", "register", "kept", "a", "--port=80", "--persistent"]
+    for words in register, ["service", "maintenance", "kept", "a"], ["service", "drain", "kept", "a"], register:
+        cluster.cli.run(*words)
+    assert cluster.cli("service", "show", "kept")["instances"][0]["status"] == "maintenance"
+
+
+def test_consuls_api_cannot_lose_its_next_process(cluster, stack, work):
+    origin = Consul(cluster, stack, work, "restarted")
+    instance_id = origin.start()["id"]
+    assert command(origin, "drain", instance_id, "--window=1s") == USAGE
+    assert command(origin, "drain", instance_id) == 0
+    origin.register()
+    assert origin.instance()["status"] == "draining"
+    # The application's own maintenance ends with its registration.
+    origin.put(f"maintenance/{origin.own_id}?enable=true")
     origin.leave()
     assert origin.start()["status"] == "passing"
 

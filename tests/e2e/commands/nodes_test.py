@@ -83,14 +83,17 @@ def test_an_empty_transaction_and_a_missing_argument_are_usage_errors(cluster):
     assert json.loads(cluster.cli.attempt("-o", "json", "get").stderr)["error"]["kind"] == "usage"
 
 
-def test_piped_input_that_is_not_stored_causes_a_warning(cluster):
+def test_piped_input_that_would_not_be_stored_is_a_usage_error(cluster):
     # The command waits only briefly for input, so the pipe is filled before it starts.
     reader, writer = os.pipe()
     os.write(writer, b"x")
     os.close(writer)
     with open(reader) as pipe:
-        result = subprocess.run([*cluster.cli.command, "create", "/piped"], stdin=pipe, capture_output=True, check=True)
+        command = [*cluster.cli.command, "create", "/piped"]
+        result = subprocess.run(command, stdin=pipe, capture_output=True, check=False)
+    assert result.returncode == 2
     assert b"create /piped -" in result.stderr
+    cluster.cli.expect(3, "get", "/piped")
     assert cluster.cli.attempt("create", "/empty").stderr == ""
 
 
@@ -113,8 +116,8 @@ def test_watch_gives_its_command_each_value(cluster):
     cluster.cli("set", "/watched", "small")
     cluster.cli.run("set", "/watched", "-", stdin="x" * 500_000)
     script = 'echo "$QUORATE_EVENT $(wc -c)"; false'
-    output = cluster.cli.run("watch", "/watched", "--since", since, "-n", 2, "--", "sh", "-c", script)
-    assert output == "changed 5\nchanged 500000\n"
+    result = cluster.cli.attempt("watch", "/watched", "--since", since, "-n", 2, "--", "sh", "-c", script)
+    assert (result.returncode, result.stdout) == (1, "changed 5\nchanged 500000\n")
 
 
 def test_watch_takes_its_path_after_two_dashes_but_runs_no_second_path(cluster):

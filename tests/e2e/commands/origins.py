@@ -58,10 +58,6 @@ class Origin:
         self.unregister()
         eventually(self.instance, None)
 
-    def crash(self) -> None:
-        """Kills the process, and waits until the registry has noticed."""
-        self.leave()
-
 
 class Library(Origin):
     """`service register` uses the Rust SDK."""
@@ -88,9 +84,6 @@ class Consul(Origin):
 
     def register(self) -> None:
         definition = {"ID": self.own_id, "Name": self.name, "Address": "127.0.0.1", "Port": self.port}
-        # To Consul's API, a repeated registration is an update. Only a deregistration ends a process.
-        if (self.instance() or {}).get("status") == "draining":
-            self.leave()
         self.put("register", {**definition, "Meta": {"zone": self.zone()}})
 
     def await_zone(self) -> dict:
@@ -98,9 +91,6 @@ class Consul(Origin):
 
     def unregister(self) -> None:
         self.put(f"deregister/{self.own_id}")
-
-    def crash(self) -> None:
-        """The registration is persistent."""
 
 
 class ZooKeeper(Origin):

@@ -12,9 +12,9 @@ def test_a_malformed_path_is_a_usage_error(cluster, command):
 
 def test_paths_that_scripts_rely_on_keep_working(cluster):
     cluster.cli.run("rm", "-f", "/missing")
-    assert "ends in a slash" in cluster.cli.attempt("put", "/app/", "value").stderr
-    assert cluster.cli.run("get", "/app/") == "value"
-    assert "app" in cluster.cli.run("ls", "")
+    cluster.cli.run("put", "/app", "value")
+    assert cluster.cli.run("get", "/app") == "value"
+    assert "app" in cluster.cli.run("ls")
 
 
 def test_put_does_not_overwrite_the_parent_of_a_missing_name(cluster):
@@ -25,7 +25,8 @@ def test_put_does_not_overwrite_the_parent_of_a_missing_name(cluster):
     assert "ends in a slash" in cluster.cli.attempt("cp", "/config", "/copy/", "--delete").stderr
 
 
-def test_a_path_may_end_in_a_slash(cluster):
-    assert cluster.cli.expect(0, "create", "/queue/") == "/queue\n"
+def test_only_a_listing_and_a_sequential_node_forgive_a_trailing_slash(cluster):
+    assert "ends in a slash" in cluster.cli.expect(2, "create", "/queue/")
+    assert cluster.cli.expect(0, "create", "/queue") == "/queue\n"
     assert cluster.cli.expect(0, "create", "--sequential", "/queue/") == "/queue/0000000000\n"
     assert cluster.cli.expect(0, "ls", "/queue/") == "0000000000\n"

@@ -40,7 +40,7 @@ def test_separate_clusters_with_the_same_peers_are_not_healthy(stack):
 
 def test_different_security_settings_are_reported(cluster, work):
     assert not cluster.cli.findings("security_settings")
-    defaults = ["--admin-access=anyone", "--client-tls=off", "--peer-tls=off"]
+    defaults = ["--client-tls=off", "--peer-tls=off"]
     cluster.commands[2] += [f"--audit-log={work}/audit.log", *defaults]
     cluster.restart(2)
     eventually(lambda: cluster.cli.findings("security_settings"), ["members 1 and 3 differ in audit_log"])

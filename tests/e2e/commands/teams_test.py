@@ -10,7 +10,7 @@ def budget(cluster, team):
 def test_a_right_to_a_path_does_not_make_it_the_teams(cluster):
     for path in ("/apps/old", "/quorate/registry/old", "/apps/shared"):
         cluster.superuser("create", "-p", path)
-        cluster.superuser("role", "allow", "old", "cdrwa", path)
+        cluster.superuser("role", "allow", "old", "cdrwa", path, "--force")
     for options, nodes in (([], 2), (["--add-path", "/apps/shared"], 3), (["--remove-path", "/apps/shared"], 2)):
         cluster.superuser("team", "set", "old", *options)
         assert budget(cluster, "old")["nodes"]["used"] == nodes
@@ -37,7 +37,7 @@ def test_a_lock_moves_to_another_member_at_the_limit(cluster):
 def test_a_denial_names_the_rule_or_the_acl(member):
     member.superuser("create", "/shop")
     member.superuser("create", "/fixed", "--acl=world:anyone:r")
-    member.superuser("role", "allow", "shop", "cdrw", "/shop")
+    member.superuser("role", "allow", "shop", "cdrw", "/shop", "--force")
     assert "a rule of role shop restricts the path: cdrw /shop" in member.cli.denial("get", "/shop")
     hint = '"hint":"write, admin: not granted by the ACL of /fixed"'
     assert hint in member.cli.denial("-o", "json", "set", "/fixed", "x")

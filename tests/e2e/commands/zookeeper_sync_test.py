@@ -96,12 +96,43 @@ def test_a_full_quota_keeps_no_instance_in_service(sync):
     sync.expect({"127.0.0.1:1": "passing", "127.0.0.1:2": "passing"})
     quota = ["quota", "set", f"/quorate/registry/{sync.name}"]
     sync.cli.run(*quota, "--bytes=1")
-    # The leader removes no source while a quota keeps it from marking another one as stale.
-    sync.stack.callback(sync.cli.run, *quota, "--bytes=1MiB")
     # The record of this successor is longer, as is any record after an upgrade from release 0.9.0.
     sync.register("web/a-longer-name", 1)
     sync.cli.run("put", f"/{sync.name}/web/b", json.dumps({"address": "127.0.0.1", "port": 2, "enabled": False}))
     sync.expect({"127.0.0.1:1": "passing", "127.0.0.1:2": "critical"})
+
+
+def test_a_drain_outlasts_a_node_that_its_session_creates_again(member, connect, stack, work):
+    sync = Sync(member, stack, work, "reconnecting")
+    node = "/reconnecting/web/a", b'{"address": "127.0.0.1", "port": 1}'
+    client = connect(member)
+    client.create(*node, ephemeral=True, makepath=True)
+    sync.start()
+    sync.expect({"127.0.0.1:1": "passing"})
+    sync.cli.run("service", "drain", "reconnecting/web", "a")
+    for session, status in (client, "draining"), (connect(member), "passing"):
+        client.delete(node[0])
+        sync.expect({})
+        session.create(*node, ephemeral=True)
+        sync.expect({"127.0.0.1:1": status})
+
+
+def test_a_full_quota_neither_keeps_stale_instances_in_service_nor_their_source(sync):
+    service = f"{sync.name}/web"
+    for port in 1, 2, 3:
+        sync.register(f"web/{port}", port)
+    syncer = sync.start()
+    sync.expect({f"127.0.0.1:{port}": "passing" for port in (1, 2, 3)})
+    sync.cli.run("service", "register", service, "own", "--port=4", "--persistent")
+    for node in "2", "3":
+        sync.cli.run("service", "maintenance", service, node)
+    sync.cli.run("delete", f"/{sync.name}/web/3")
+    eventually(lambda: len(sync.instances()), 3)
+    sync.cli.run("quota", "set", f"/quorate/registry/{sync.name}", "--bytes=1")
+    syncer.terminate()
+    sync.expect({"127.0.0.1:1": "critical", "127.0.0.1:2": "maintenance", "127.0.0.1:4": "passing"})
+    sync.cli.run("zookeeper", "remove", sync.name)
+    assert sync.cli.run("ls", "-R", f"/quorate/registry/{service}").split() == ["instances", "instances/own"]
 
 
 def test_each_node_through_which_a_stranger_can_add_an_address_is_reported(sync):

@@ -85,7 +85,8 @@ class Service:
         self.cli.run("service", verb, self.name, *arguments)
 
     def policy(self, *options: str) -> None:
-        self.run("policy", *options)
+        """Sets the policy, even one that does not fit the instances."""
+        self.run("policy", *options, "--force")
 
     def start(self, name: str, tls: list[Path] | None = None) -> Instance:
         instance = Instance(name, tls)

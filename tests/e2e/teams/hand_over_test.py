@@ -149,5 +149,7 @@ def test_a_past_value_needs_the_right_of_its_time_and_of_today(cluster, bob):
         if message.HasField("reply"):
             break
         replayed += message.event.value.data.decode()
-    for shown in replayed, bob.user.run("history", "/apps/shop", "--recursive"):
+    history = bob.user.attempt("history", "/apps/shop", "--recursive")
+    assert history.returncode == 6, history
+    for shown in replayed, history.stdout:
         assert [value for value in ("locked-later", "opened-later", "always-open") if value in shown] == ["always-open"]

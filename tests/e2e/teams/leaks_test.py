@@ -170,7 +170,9 @@ def test_each_leak_stops_at_its_limit_and_spares_the_other_team(stack, subtests)
                 findings = cluster.admin.attempt("cluster", "check").stdout
                 assert re.search(f"team {shop.name} uses .* {resource}\n", findings)
                 assert "team pay" not in findings
-                cluster.admin.run("session", "close", "--team", shop.name)
+                # Most leaks need no session, and closing none is an error.
+                closed = cluster.admin.attempt("session", "close", "--team", shop.name)
+                assert closed.returncode == 0 or "no session matches" in closed.stderr
 
 
 def test_an_admin_cleans_up_after_teams_have_taken_all_connections(stack):

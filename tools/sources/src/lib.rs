@@ -10,6 +10,7 @@
 //! - `replica` waits for the lock. Its holder, the `syncer`, takes what may differ from its `queue`, and retries
 //!   its `failures`.
 
+mod departed;
 mod failures;
 pub mod kubernetes;
 mod queue;

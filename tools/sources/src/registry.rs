@@ -20,6 +20,7 @@ use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Instance, KeyOptions, RingKey, ServiceName};
 use quorate_core::tree::path::join;
 
+use crate::departed::Departed;
 use crate::{Desired, Extent, Scope};
 
 /// The number of instances that one transaction changes.
@@ -37,6 +38,7 @@ pub(crate) struct Registry<'a> {
     pub token: Zxid,
     /// The source's [merge](crate::Source::merge).
     pub merge: fn(&Instance, &Instance) -> Instance,
+    pub departed: &'a Departed,
 }
 
 /// The outcome of a reconciliation after which the source's stored instances are current.
@@ -111,7 +113,11 @@ impl<'a> Registry<'a> {
         // The record of a drained instance does not show whether its successor is in maintenance.
         let needs_markers = !added.is_empty() || own.values().any(is_draining);
         let markers = if needs_markers { self.markers(name).await? } else { Markers::default() };
-        let mut added = Vec::from_iter(added.into_iter().map(|instance| markers.apply(instance.clone())));
+        let record = |instance: &Instance| match self.departed.recall(&name.instance_path(&instance.id)) {
+            Some(last) => markers.apply((self.merge)(instance, &last)),
+            None => markers.apply(instance.clone()),
+        };
+        let mut added = Vec::from_iter(added.into_iter().map(record));
         if let Some(instance) = taken.first() {
             additions =
                 Err(Error::BadArguments(format!("an instance of another origin has the id {}", instance.id)));
@@ -212,7 +218,10 @@ impl<'a> Registry<'a> {
                 Some(instance) if instance == entry.instance => {}
                 Some(instance) => changed.push((name.instance_path(id), entry, Some(instance))),
                 None if desired.keeps_missing || desired.undetermined.contains(id) => {}
-                None => removed.push((name.instance_path(id), entry, None)),
+                None => {
+                    self.departed.remember(&name.instance_path(id), &entry.instance);
+                    removed.push((name.instance_path(id), entry, None));
+                }
             }
         }
         // Changes come first, because they may put the last instances into service. But they also clear the marks of stale

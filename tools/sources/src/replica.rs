@@ -14,6 +14,7 @@ use quorate::{Client, Error, ErrorKind, Result};
 use quorate_backup::Report;
 use quorate_core::registry::source::{self, SourceRecord};
 
+use crate::departed::Departed;
 use crate::failures::RETRY_BACKOFF;
 use crate::registry::Registry;
 use crate::syncer::{Syncer, bind, watch};
@@ -96,7 +97,8 @@ impl<S: Source> Replica<'_, S> {
         };
         self.backoff.reset();
         self.report.note(&format!("syncing the source {source}"));
-        let registry = Registry { client, source, token: guard.token(), merge: S::merge };
+        let departed = &Departed::default();
+        let registry = Registry { client, source, token: guard.token(), merge: S::merge, departed };
         let syncer =
             Syncer::new(self.system, self.options, self.report, registry, read_record(client, source).await?);
         tokio::select! {

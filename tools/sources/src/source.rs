@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::stream::BoxStream;
 use quorate::Client;
 use quorate_core::registry::plan::Inheritance;
-use quorate_core::registry::source::WEIGHT_KEY;
+use quorate_core::registry::source::{ORIGINAL_ID_KEY, WEIGHT_KEY};
 use quorate_core::registry::{Instance, Mode, RingKey, ServiceName};
 
 use crate::Extent;
@@ -94,7 +94,9 @@ impl Desired {
 /// Returns whether two records describe the same process. A source gives each process its own generation.
 pub(crate) fn is_same_process(desired: &Instance, stored: &Instance) -> bool {
     // Syncers up to release 0.9.0 have set no generation.
-    stored.address == desired.address && [0, desired.generation].contains(&stored.generation)
+    let is_same_generation = stored.generation == desired.generation
+        && stored.metadata.get(ORIGINAL_ID_KEY) == desired.metadata.get(ORIGINAL_ID_KEY);
+    stored.address == desired.address && (stored.generation == 0 || is_same_generation)
 }
 
 /// Returns `desired` with what it inherits from its `stored` record. As with a registered instance, maintenance passes

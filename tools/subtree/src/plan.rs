@@ -118,21 +118,37 @@ pub struct Plan {
 impl Plan {
     /// Returns what the copy cannot keep, apart from counters and kinds that its source or its writer lacks.
     pub fn warnings(&self) -> Vec<Warning<'_>> {
+        let mut warnings = self.harms();
+        warnings.extend(self.losses());
+        warnings
+    }
+
+    /// Returns those of the warnings that a caller must confirm, because they affect other clients.
+    pub fn harms(&self) -> Vec<Warning<'_>> {
+        Warning::select([
+            (
+                &self.opened,
+                "the source's ACL of these nodes grants permissions that their ACL in the target denies",
+            ),
+            (
+                &self.placeholders,
+                "these ancestors cannot be read in the source, so they are created empty and with an open ACL",
+            ),
+            (&self.over_quota, "the copy exceeds these quotas, so clients cannot add anything afterwards"),
+        ])
+    }
+
+    fn losses(&self) -> Vec<Warning<'_>> {
         Warning::select([
             (&self.ephemerals, "these nodes end with their sessions, and are not copied"),
             (
                 &self.omitted,
                 "these subtrees are reserved, or were unreadable in the export, and are left as they are",
             ),
-            (&self.over_quota, "the copy exceeds these quotas, so clients cannot add anything afterwards"),
             (&self.held, "these keys are locked in the target, and are left as they are"),
             (
                 &self.blocked,
                 "these nodes cannot be copied or deleted, because they conflict with ephemeral nodes in the target",
-            ),
-            (
-                &self.placeholders,
-                "these ancestors cannot be read in the source, so they are created empty and with an open ACL",
             ),
             (
                 &self.without_acl,
@@ -147,10 +163,6 @@ impl Plan {
                 &self.queues,
                 "sequence counters are not copied, so new sequential children of these nodes may collide with the \
                  names of copied children",
-            ),
-            (
-                &self.opened,
-                "the source's ACL of these nodes grants permissions that their ACL in the target denies",
             ),
             (
                 &self.checked,

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_core::id::Timestamp;
 use quorate_proto::convert::diagnostics::EventsJson;
 
-use super::warn_of_missing;
+use super::omit_members;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::now_ms;
@@ -31,7 +31,7 @@ pub async fn run(arguments: EventsArguments, context: &mut Context) -> Outcome {
         let start = now_ms().saturating_sub(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
         document.events.retain(|event| event.time_ms >= start);
     }
-    warn_of_missing(context, &document.missing_members);
+    omit_members(context, &document.missing_members);
     context.output.show(&document, |style| {
         if document.events.is_empty() {
             return style.dim("no events");

@@ -62,10 +62,12 @@ pub async fn run(command: ClusterCommand, context: &mut Context) -> Outcome {
     }
 }
 
-/// Warns that a result lacks the share of these members.
-pub(super) fn warn_of_missing(context: &Context, members: &[u64]) {
+/// Reports that a result lacks the share of these members.
+pub(super) fn omit_members(context: &Context, members: &[u64]) {
     for id in members {
-        context.output.warn(&format!("member {id} is not included: it does not respond"));
+        context
+            .output
+            .omit(crate::failure::UNAVAILABLE, &format!("member {id} is not included: it does not respond"));
     }
 }
 

@@ -20,7 +20,7 @@ use self::content::ContentArguments;
 use self::field::Field;
 use crate::context::Context;
 use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, OTHER, Outcome};
 use crate::output::human::{line, now_ms};
 use crate::output::json::DataJson;
 use crate::output::listing::Listing;
@@ -37,7 +37,7 @@ const DATA_WIDTH: usize = 1000;
 ///
 /// Values are also searched decoded as by `quorate get`, and names percent-decoded, except by --name. JSON output has
 /// one line for each node. Subtrees that you may not read, and values that cannot be decoded, are reported on standard
-/// error.
+/// error, and make the exit code 6 or 1.
 #[derive(Args, Debug)]
 pub struct FindArguments {
     /// Path of the subtree's root.
@@ -164,7 +164,7 @@ pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
         && let Some(visit) = walk.next(context).await?
     {
         if visit.is_denied {
-            search.listing.warn_denied(&visit.path);
+            search.listing.omit_denied(&visit.path);
         }
         let Some(stat) = visit.node.stat else { continue };
         let kind = if stat.ephemeral_owner.0 == 0 {
@@ -214,7 +214,7 @@ impl<'a> Search<'a> {
             Some(Gap::Undecoded(error)) => {
                 self.undecoded += 1;
                 if self.undecoded <= WARNINGS_MAX {
-                    self.listing.warn(&format!("cannot search {}: {error}", line(path)));
+                    self.listing.omit(OTHER, &format!("cannot search {}: {error}", line(path)));
                 }
             }
             Some(Gap::Binary) => {
@@ -253,14 +253,14 @@ impl<'a> Search<'a> {
         drop(self.listing);
         let output = &context.output;
         if self.undecoded > WARNINGS_MAX {
-            output.warn(&format!(
-                "further values that could not be searched: {}",
-                self.undecoded - WARNINGS_MAX
-            ));
+            output.omit(
+                OTHER,
+                &format!("further values that could not be searched: {}", self.undecoded - WARNINGS_MAX),
+            );
         }
         if let Some(path) = &self.first_binary {
             let count = self.binary;
-            output.warn(&format!(
+            output.note(&format!(
                 "binary values that were searched only as raw bytes: {count}, such as {path}"
             ));
         }

@@ -2,9 +2,11 @@
 
 use clap::Args;
 use quorate_core::tree::path::is_within;
-use quorate_migrate::mirror::{self, CopyOptions};
+use quorate_migrate::mirror::{self, CopyOptions, Location};
+use quorate_proto::v1;
 
 use super::place::{Place, close, connect};
+use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -30,23 +32,23 @@ pub struct CpArguments {
     /// List what would be written and what cannot be copied, without writing anything.
     #[arg(long)]
     dry_run: bool,
+    /// Copy although that opens nodes to more clients, exceeds a quota, or deletes roles or links.
+    #[arg(long)]
+    force: bool,
     /// Has no effect, because descendants are always copied.
     #[arg(short, long, short_alias = 'R', hide = true)]
     recursive: bool,
 }
 
 pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
-    let CpArguments { source, target, overwrite, delete, parents, dry_run, recursive: _ } = arguments;
-    let Place::Cluster { path, has_slash, .. } = &target else {
+    let CpArguments { source, target, overwrite, delete, parents, dry_run, force, recursive: _ } = arguments;
+    let Place::Cluster { path, .. } = &target else {
         return Err(Failure::usage("the target must be in a cluster")
             .with_hint("`quorate export file` writes a file"));
     };
-    if delete && *has_slash {
-        crate::changed_path::warn_of_slash(path, context);
-    }
     let [mut from, mut to] = [source.context()?, target.context()?];
     let path = &to.as_ref().unwrap_or(context).chroot.to_server_path(path);
-    let options = CopyOptions { path: path.clone(), delete, dry_run, parents, follow: false };
+    let options = CopyOptions { path: path.clone(), delete, dry_run, parents, force, follow: false };
 
     let [first, second] = [&from, &to].map(|own| own.as_ref().unwrap_or(context).api.names());
     if let Place::Cluster { path: other, .. } = &source
@@ -58,6 +60,14 @@ pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
     }
     let outcome = super::run(context.output, &options, async |progress| {
         let source = source.open(from.as_mut().unwrap_or(context), path).await?;
+        if !force
+            && let Some(secret) = protected_root(&source, from.as_mut().unwrap_or(context)).await?
+            && openness(to.as_mut().unwrap_or(context), path).await?.is_public
+        {
+            return Err(Failure::harm(format!(
+                "roles protect nodes in {secret}, but no rule covers {path}, so every client could read the copy"
+            )));
+        }
         let target = connect(to.as_mut().unwrap_or(context)).await?;
         if !(overwrite || delete) && target.tree().node(path).await?.is_some() {
             return Err(Failure::conflict(format!("{path} already exists")).with_hint(
@@ -69,4 +79,19 @@ pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
     .await;
     close([from, to]).await;
     outcome
+}
+
+/// Returns the source's path, if roles keep some clients from reading all of it. A file does not record that.
+async fn protected_root(source: &Location, context: &mut Context) -> Outcome<Option<String>> {
+    let (path, is_public) = match source {
+        Location::File(_) => return Ok(None),
+        Location::Cluster(_, path) => (path, openness(context, path).await?.is_subtree_public),
+        Location::Snapshot(snapshot, path) => (path, snapshot.state().access().is_subtree_public(path)),
+    };
+    Ok((!is_public).then(|| path.clone()))
+}
+
+async fn openness(context: &mut Context, path: &str) -> Outcome<v1::CheckAccessResponse> {
+    let request = v1::CheckAccessRequest { identity: None, path: path.into(), caller: true };
+    context.api.call(Call::Read, AccessClient::check_access, &request).await
 }

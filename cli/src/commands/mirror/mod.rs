@@ -50,6 +50,9 @@ pub enum ImportCommand {
         /// List what would be written and what cannot be copied, without writing anything.
         #[arg(long)]
         dry_run: bool,
+        /// Copy although that opens nodes to more clients, exceeds a quota, or deletes roles or links.
+        #[arg(long)]
+        force: bool,
     },
     /// Import from a running ZooKeeper ensemble. Only differences are written, so rerun it to resume.
     ///
@@ -133,8 +136,11 @@ impl ImportCommand {
 pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
     let (from, follow, arguments) = match command {
         ImportCommand::Zookeeper { from, follow, arguments } => (from, follow, arguments),
-        ImportCommand::File { file, path, delete, parents, dry_run } => {
-            let options = CopyOptions { parents, ..options(context, "--path", path, delete, dry_run)? };
+        ImportCommand::File { file, path, delete, parents, dry_run, force } => {
+            if file.as_os_str() == "-" {
+                crate::values::stdin()?;
+            }
+            let options = CopyOptions { parents, force, ..options("--path", path, delete, dry_run)? };
             let source = mirror::open_file(&file, &options.path)?;
             return run(context.output, &options, async |progress| {
                 Ok(mirror::import_file(&source, &connect(context).await?, &options, progress).await?)
@@ -152,7 +158,7 @@ pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
         }
     };
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = CopyOptions { follow, ..options(context, "--path", path, delete, dry_run)? };
+    let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::import(&source, &connect(context).await?, &context.api.admin, &options, progress).await?)
@@ -167,21 +173,15 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
         ExportCommand::Zookeeper { to, follow, arguments } => (to, follow, arguments),
         ExportCommand::File { file, path, no_counters, partial, force } => {
             let contents = ExportOptions { with_counters: !no_counters, allows_partial: partial };
-            return export_file(
-                context,
-                file,
-                options(context, "--path", path, false, false)?.path,
-                contents,
-                force,
-            )
-            .await;
+            return export_file(context, file, options("--path", path, false, false)?.path, contents, force)
+                .await;
         }
     };
     if follow {
         return Err(Failure::usage("--follow is only supported for import"));
     }
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = options(context, "--path", path, delete, dry_run)?;
+    let options = options("--path", path, delete, dry_run)?;
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::export(source, &target, &options, progress).await?)
@@ -224,18 +224,18 @@ pub async fn write_subtree(
     path: String,
     delete: bool,
     dry_run: bool,
+    force: bool,
 ) -> Outcome {
-    let options = options(context, "--subtree", context.chroot.to_server_path(&path), delete, dry_run)?;
-    warn_if_other_cluster(context, origin).await?;
+    let options = options("--subtree", context.chroot.to_server_path(&path), delete, dry_run)?;
+    check_origin(context, origin, force || dry_run).await?;
     run(context.output, &options, async |progress| {
         Ok(mirror::restore(state, &connect(context).await?, &options, progress).await?)
     })
     .await
 }
 
-/// Warns if the CLI is connected to a cluster other than `origin`, the one that the backup was taken from.
-/// Restoring into another cluster is allowed, but may be a mistake.
-async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Outcome {
+/// Rejects the backup of another cluster than this one or its ancestor, unless that `is_confirmed`.
+async fn check_origin(context: &mut Context, origin: &ClusterIds, is_confirmed: bool) -> Outcome {
     let status = match context.api.admin.status().await.map_err(Failure::from) {
         Ok(status) => status,
         Err(failure) if failure.is(ErrorKind::NoAuth) => {
@@ -248,26 +248,20 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
         Err(failure) => return Err(failure),
     };
     let target = ClusterIds::new(&status.cluster_id, &status.unique_id);
-    if let Some((origin, target)) = origin.difference(&target) {
-        context.output.warn(&format!(
-            "restoring into another cluster: the backup is of cluster {origin}, but the endpoints belong to \
-             cluster {target}"
-        ));
+    if status.ancestor_ids.contains(origin.unique_id.as_ref().unwrap_or(&origin.cluster_id)) {
+        return Ok(());
     }
+    let Some((origin, target)) = origin.difference(&target) else { return Ok(()) };
+    let problem =
+        format!("the backup is of another cluster: it is of {origin}, but the endpoints belong to {target}");
+    if !is_confirmed {
+        return Err(Failure::harm(problem));
+    }
+    context.output.warn(&problem);
     Ok(())
 }
 
-fn options(
-    context: &Context,
-    flag: &str,
-    given: String,
-    delete: bool,
-    dry_run: bool,
-) -> Outcome<CopyOptions> {
-    let Ok(path) = crate::values::parse_node_path(&given);
-    if delete && path != given {
-        crate::changed_path::warn_of_slash(&path, context);
-    }
+fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
     quorate_core::tree::path::validate(&path)
         .map_err(|error| Failure::usage(format!("{flag}: {}", error.detail)))?;
     Ok(CopyOptions { path, delete, dry_run, ..CopyOptions::default() })
@@ -276,7 +270,7 @@ fn options(
 /// Runs a copy, and shows its progress and its result.
 ///
 /// With `--follow`, the first signal after the initial copy stops copying changes and starts the comparison.
-/// A signal at any other time aborts the command and reports its progress.
+/// A signal at any other time aborts the command.
 async fn run(
     output: Output,
     options: &CopyOptions,
@@ -303,10 +297,8 @@ async fn run(
         Some(Copied::Planned(changes)) => show::dry_run(&output, &options.path, &changes),
         Some(Copied::Compared(summary)) => show::summary(&output, summary),
         None => {
-            let counts = progress.copied.summary();
-            output.note(&format!("aborted before the copy was compared with the source: {counts}"));
-            output.note("the copy may be incomplete; run the command again to resume");
-            Err(Failure::Silent(130))
+            let message = "aborted before the copy was compared with the source, so it may be incomplete";
+            Err(Failure::with_code(130, message).with_hint(mirror::RESUME_HINT))
         }
     }
 }

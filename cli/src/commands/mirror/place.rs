@@ -15,7 +15,7 @@ use crate::values::parse_node_path;
 /// A subtree: `/PATH`, `CLUSTER:/PATH`, `@FILE` or `@SNAPSHOT:/PATH`.
 #[derive(Clone, Debug)]
 pub enum Place {
-    Cluster { name: Option<String>, path: String, has_slash: bool },
+    Cluster { name: Option<String>, path: String },
     File { file: PathBuf, path: Option<String> },
 }
 
@@ -26,15 +26,16 @@ impl FromStr for Place {
         let start = if text.starts_with('/') { Some(0) } else { text.find(":/").map(|colon| colon + 1) };
         let (prefix, path) =
             start.map_or((text, None), |start| (&text[..start.saturating_sub(1)], Some(&text[start..])));
+        if text.starts_with(':') || prefix == "@" {
+            return Err("the name of the cluster or the file is empty, as with an unset variable".into());
+        }
         let Ok(path) = path.map(parse_node_path).transpose();
         path.as_deref().map(path::validate).transpose().map_err(|error| error.detail)?;
         match (prefix.strip_prefix('@'), path) {
             (Some(file), path) => Ok(Place::File { file: file.into(), path }),
-            (None, Some(path)) => Ok(Place::Cluster {
-                name: (!prefix.is_empty()).then(|| prefix.into()),
-                has_slash: !text.ends_with(&path),
-                path,
-            }),
+            (None, Some(path)) => {
+                Ok(Place::Cluster { name: (!prefix.is_empty()).then(|| prefix.into()), path })
+            }
             (None, None) => Err("expected /PATH, CLUSTER:/PATH, @FILE or @SNAPSHOT:/PATH".into()),
         }
     }

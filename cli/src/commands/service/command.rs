@@ -37,13 +37,8 @@ pub async fn run(
     let output = &context.output;
     let mut signals = Signals::for_job()?;
     // The supervisor terminates the command if this process is killed, so that it does not run unregistered.
-    let supervisor = Supervisor::start().inspect_err(|error| {
-        output.warn(&format!(
-            "cannot start a supervisor process: {error}; the command will keep running if quorate is killed"
-        ));
-    });
-    let mut supervisor = supervisor.ok();
-    let mut child = child::spawn(output, command, &context.child_environment(&[]), supervisor.as_mut())?;
+    let mut supervisor = Supervisor::start()?;
+    let mut child = child::spawn(command, &context.child_environment(&[]), Some(&mut supervisor))?;
     let mut job = Job::of(&child)
         .ok_or_else(|| Failure::other("cannot supervise the command: it has no process id"))?;
     let (reporting, draining) = (reporting.fuse(), Fuse::terminated());
@@ -55,7 +50,7 @@ pub async fn run(
             Err(failure) = &mut reporting => {
                 output.note("the instance cannot stay registered; terminating the command");
                 if child::terminate_group(&mut child, &job, &mut None).await.is_err() {
-                    output.warn("cannot terminate the command");
+                    break Err(failure.after("the command could not be terminated"));
                 }
                 break Err(failure);
             }
@@ -72,9 +67,7 @@ pub async fn run(
             }
         }
     };
-    if let Some(supervisor) = supervisor {
-        supervisor.release();
-    }
+    supervisor.release();
     outcome
 }
 
@@ -94,8 +87,8 @@ async fn drain_then(
             ));
             sleep(drain).await;
         }
-        Ok(Err(error)) => output.warn(&format!("cannot drain the instance: {error}")),
-        Err(_) => output.warn("cannot drain the instance: the cluster did not respond"),
+        Ok(Err(error)) => output.log(&format!("cannot drain the instance: {error}")),
+        Err(_) => output.log("cannot drain the instance: the cluster did not respond"),
     }
     signal
 }

@@ -63,7 +63,8 @@ pub enum ServiceCommand {
         service: ServiceName,
         /// Id of the instance.
         id: String,
-        /// Remove the instance after this long. If omitted, the instance is not removed.
+        /// Remove the instance after this long. If omitted, the instance is not removed. An instance of Consul's API takes
+        /// no window, because the next process with its id could be removed instead.
         #[arg(long, value_parser = parse_duration)]
         window: Option<Duration>,
     },
@@ -150,7 +151,7 @@ async fn list_instances(context: &mut Context, service: &ServiceName) -> Outcome
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("expected KEY=VALUE")?;
     Ok((key.into(), value.into()))
 }
 

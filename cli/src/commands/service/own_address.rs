@@ -11,7 +11,7 @@ use crate::failure::{Failure, Outcome};
 /// The value of `--address` that selects the address from which this host reaches the cluster.
 const AUTO: &str = "auto";
 
-/// Returns the address to publish for `--address`. Warns if the default cannot be right.
+/// Returns the address to publish for `--address`.
 pub(super) async fn choose(context: &Context, given: Option<&str>) -> Outcome<String> {
     match given {
         Some(AUTO) => towards_cluster(context).await.map(|address| address.to_string()).ok_or_else(|| {
@@ -20,14 +20,10 @@ pub(super) async fn choose(context: &Context, given: Option<&str>) -> Outcome<St
             )
         }),
         Some(address) => Ok(address.into()),
+        // Callers of a cluster on other hosts could not reach a loopback address.
         None => {
-            if let Some(own) = towards_cluster(context).await.filter(|own| !own.is_loopback()) {
-                context.output.warn(&format!(
-                    "the instance gets the loopback address 127.0.0.1, which callers on other hosts cannot reach; \
-                     to publish {own}, pass --address auto"
-                ));
-            }
-            Ok(Ipv4Addr::LOCALHOST.to_string())
+            let own = towards_cluster(context).await.filter(|own| !own.is_loopback());
+            Ok(own.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string())
         }
     }
 }

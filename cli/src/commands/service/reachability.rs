@@ -1,6 +1,6 @@
 //! Finds the settings of a policy with which callers would reach none of a service's instances.
 //!
-//! The registry knows only what the instances have registered, not their certificates. So these are warnings.
+//! The registry knows only what the instances have registered, not their certificates. So `--force` overrides these findings.
 
 use quorate_core::registry::Instance;
 use quorate_proto::v1;

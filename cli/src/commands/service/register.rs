@@ -48,7 +48,7 @@ pub struct RegisterArguments {
     /// The instance's id: a DNS label, unique within the service.
     id: String,
     /// The instance's IP address or host name, or `auto` for the address from which this host reaches the cluster.
-    /// [default: 127.0.0.1]
+    /// Default: that address, or 127.0.0.1 if the cluster is reached through loopback or a socket.
     #[arg(long)]
     address: Option<String>,
     /// Port as NAME=NUMBER, or a number for the port named main. Can be repeated.
@@ -159,12 +159,10 @@ impl RegisterArguments {
 pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome {
     let instance = arguments.instance(&own_address::choose(context, arguments.address.as_deref()).await?)?;
     if BTreeMap::from_iter(arguments.port.iter().cloned()).len() < arguments.port.len() {
-        context
-            .output
-            .warn("of several ports with one name, only the last counts; name them with --port NAME=PORT");
+        return Err(Failure::usage("several ports have the same name; name them with --port NAME=PORT"));
     }
     let RegisterArguments { service, id, ttl, persistent, drain, command, .. } = arguments;
-    super::cluster_label::check(context, &service, &instance).await?;
+    super::cluster_label::check(context, &instance.cluster)?;
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -294,18 +292,18 @@ async fn report(context: &Context, registration: &ManagedRegistration, name: &st
         match state {
             RegistrationState::Registered(zxid) if zxid != registered => {
                 registered = zxid;
-                output.warn(&format!("{name} is registered again"));
+                output.log(&format!("{name} is registered again"));
             }
             RegistrationState::Conflict => {
-                output.warn(&format!(
+                output.log(&format!(
                     "another process has registered {name}; waiting for that registration to end"
                 ));
             }
             RegistrationState::Deregistered => {
-                output.warn(&format!("{name} was deregistered; restart this command to register it again"));
+                output.log(&format!("{name} was deregistered; restart this command to register it again"));
             }
             RegistrationState::Replaced => {
-                output.warn(&format!("{name} was replaced by another registration"))
+                output.log(&format!("{name} was replaced by another registration"))
             }
             _ => {}
         }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::parse_service;
 use crate::api::{Call, ExternalScalerClient};
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 
 /// Show how many instances an autoscaler would run now.
@@ -76,6 +76,9 @@ struct MetricJson {
 
 pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
     let ScaleArguments { service, metric, source, release, zone, tag, min, max, .. } = arguments;
+    if min > max {
+        return Err(Failure::usage(format!("--min {min} exceeds --max {max}")));
+    }
     let given = [
         ("targetLoad", arguments.target_load),
         ("targetWaiting", arguments.target_waiting),
@@ -111,10 +114,7 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
     }
     let desired = metrics.iter().map(|metric| metric.instances).max().unwrap_or(0);
     // As in KEDA, scaling from zero depends on `IsActive` rather than on the metrics.
-    if min > max {
-        context.output.warn("ignoring --max, which is less than --min");
-    }
-    let instances = if active { desired.max(1).clamp(min, max.max(min)) } else { min };
+    let instances = if active { desired.max(1).clamp(min, max) } else { min };
     let document = ScaleJson { service: service.to_string(), active, instances, metrics };
     context.output.show(&document, |style| {
         let mut table = Table::new(&["METRIC", "CURRENT", "TARGET", "INSTANCES"]);

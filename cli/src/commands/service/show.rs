@@ -205,6 +205,8 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     for instance in instances.iter_mut().filter(|instance| shows_traffic && instance.traffic == Some(0.0)) {
         instance.excluded_by = Some(exclusion(candidate(instance, &policy)));
     }
+    // The member leaves out an instance whose own ACL hides it. A caller need not be allowed to list the nodes.
+    let _ = crate::commands::ls::readable_below(context, &service.instances_path(), false).await;
     if instances.is_empty() {
         suggest_namespaces(context, &service).await;
     }
@@ -259,7 +261,7 @@ async fn suggest_namespaces(context: &mut Context, service: &ServiceName) {
     for other in others.take(5) {
         context
             .output
-            .warn(&format!("another namespace has this service: {}/{}", other.namespace, other.service));
+            .note(&format!("another namespace has this service: {}/{}", other.namespace, other.service));
     }
 }
 

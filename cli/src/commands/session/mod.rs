@@ -172,6 +172,10 @@ async fn close_all(context: &mut Context, request: v1::CloseSessionsRequest) -> 
     let closed = context.api.admin.close_sessions(request).await;
     spinner.finish_and_clear();
     let ids: Vec<String> = closed?.session_ids.into_iter().map(|id| SessionId(id).to_string()).collect();
+    if ids.is_empty() && !dry_run {
+        return Err(Failure::not_found("no session matches, so none was closed")
+            .with_hint("`quorate session list` shows each session's team and identities"));
+    }
     context.output.show(&serde_json::json!({ "sessions": ids, "dry_run": dry_run }), |_| {
         let verb = if dry_run { "would close" } else { "closed" };
         format!("{verb} {} {}", ids.len(), if ids.len() == 1 { "session" } else { "sessions" })

@@ -14,7 +14,8 @@ use quorate_core::registry::layout;
 use serde::Serialize;
 
 use crate::commands::ls::below;
-use crate::commands::quota::{Amount, SetArguments, limit, put, usage_row};
+use crate::commands::quota::{Amount, SetArguments, limit, usage_row};
+use crate::commands::set::update;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::table::Table;
@@ -87,27 +88,32 @@ fn owned_places(team: &str, rules: &[String]) -> Vec<String> {
     owned
 }
 
-/// Sets the `places` of a team, and changes the given limits of its budget and of its subtrees' quotas.
+/// Changes a team's places from `old` to `new`, and the given limits of its budget and of its subtrees' quotas.
+/// Whatever else another client changes meanwhile is kept.
 pub(super) async fn set_limits(
     context: &mut Context,
     team: &str,
-    places: Vec<String>,
+    old: &[String],
+    new: &[String],
     limits: BTreeMap<Resource, Amount>,
 ) -> Outcome {
-    let mut budget = budgets(context).await?.remove(team).unwrap_or_default();
-    budget.places = places.into_iter().collect();
-    for (resource, Amount(limit)) in &limits {
-        match limit {
-            Some(limit) => budget.limits.insert(*resource, *limit),
-            None => budget.limits.remove(resource),
-        };
-    }
-    for path in budget.places.iter().filter(|place| !place.ends_with('*')).cloned() {
+    for path in new.iter().filter(|place| !place.ends_with('*')).cloned() {
         let [nodes, bytes, sessions, watches, writes] =
             OF_QUOTAS.map(|resource| limits.get(&resource).copied());
         limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
     }
-    store(context, team, &budget).await
+    change(context, team, |budget| {
+        let is_first = *budget == Budget::default();
+        budget.places.retain(|place| new.contains(place) || !old.contains(place));
+        budget.places.extend(new.iter().filter(|place| is_first || !old.contains(place)).cloned());
+        for (resource, Amount(limit)) in &limits {
+            match limit {
+                Some(limit) => budget.limits.insert(*resource, *limit),
+                None => budget.limits.remove(resource),
+            };
+        }
+    })
+    .await
 }
 
 /// The resources that a subtree's quota can limit too.
@@ -123,26 +129,34 @@ pub(in crate::commands) async fn make_room(context: &mut Context, quota: &SetArg
         budgets => budgets?,
     };
     for (team, old) in budgets.iter().filter(|(_, budget)| budget.places.contains(&quota.path)) {
-        let mut new = old.clone();
         let given = [quota.nodes, quota.bytes, quota.sessions, quota.watches, quota.writes];
-        for (resource, given) in OF_QUOTAS.into_iter().zip(given) {
-            if let Some((limit, Amount(Some(given)))) = new.limits.get_mut(&resource).zip(given) {
-                *limit = given.max(*limit);
+        let raise = |budget: &mut Budget| {
+            for (resource, given) in OF_QUOTAS.into_iter().zip(given) {
+                if let Some((limit, Amount(Some(given)))) = budget.limits.get_mut(&resource).zip(given) {
+                    *limit = given.max(*limit);
+                }
             }
-        }
+        };
+        let mut new = old.clone();
+        raise(&mut new);
         if given.iter().flatten().any(|given| given.0.is_none()) {
             context.output.note(&format!("the budget of team {team} still applies; see `quorate team set`"));
         }
         if new != *old {
-            store(context, team, &new).await?;
+            change(context, team, raise).await?;
             context.output.note(&format!("the budget of team {team} was raised too"));
         }
     }
     Ok(())
 }
 
-async fn store(context: &mut Context, team: &str, budget: &Budget) -> Outcome {
-    put(context, &format!("{}/{team}", teams::ROOT), budget.to_string()).await
+async fn change(context: &mut Context, team: &str, edit: impl Fn(&mut Budget)) -> Outcome {
+    let edit_text = |text: Option<&str>| {
+        let mut budget = Budget::decode(text.unwrap_or_default().as_bytes()).unwrap_or_default();
+        edit(&mut budget);
+        Some(budget.to_string())
+    };
+    update(context, &format!("{}/{team}", teams::ROOT), edit_text).await
 }
 
 pub(super) async fn list(context: &mut Context) -> Outcome {

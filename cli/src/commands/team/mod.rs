@@ -1,6 +1,7 @@
 //! `quorate team`: sets up everything that one team of a shared cluster needs.
 
 pub(super) mod budget;
+mod delete;
 
 use std::collections::BTreeMap;
 
@@ -40,6 +41,12 @@ pub enum TeamCommand {
     Create(CreateArguments),
     /// Change a team's budget. Omitted limits are unchanged; `none` removes a limit.
     Set(SetArguments),
+    /// Remove a team's role and budget. Its data stays, and only admins can reach it.
+    Delete {
+        /// Name of the team.
+        #[arg(value_parser = team_name)]
+        name: String,
+    },
     /// List the teams' budgets and their usage. A team's member sees its own.
     List,
 }
@@ -160,10 +167,12 @@ fn subtree(text: &str) -> Result<String, String> {
 }
 
 fn kv_prefix(text: &str) -> Result<String, String> {
-    let prefix = text.trim_matches('/');
-    match prefix.split('/').any(|segment| matches!(segment, "" | "." | "..")) || prefix.contains('*') {
-        true => Err("must be one or more segments of a key, without wildcards, such as service/db".into()),
-        false => Ok(prefix.into()),
+    match text.split('/').any(|segment| matches!(segment, "" | "." | "..")) || text.contains('*') {
+        true => {
+            Err("must be segments of a key, without wildcards or a slash at either end, such as service/db"
+                .into())
+        }
+        false => Ok(text.into()),
     }
 }
 
@@ -179,6 +188,7 @@ struct TeamJson {
 pub async fn run(command: TeamCommand, context: &mut Context) -> Outcome {
     match command {
         TeamCommand::Create(arguments) => return create_team(arguments, context).await,
+        TeamCommand::Delete { name } => return delete::run(&name, context).await,
         TeamCommand::Set(arguments) => set(arguments, context).await?,
         TeamCommand::List => {}
     }
@@ -188,10 +198,11 @@ pub async fn run(command: TeamCommand, context: &mut Context) -> Outcome {
 async fn set(arguments: SetArguments, context: &mut Context) -> Outcome {
     let SetArguments { name, add_path, remove_path, limits } = arguments;
     let teams = places_by_team(context, false).await?;
-    let Some(mut places) = teams.get(&name).cloned() else {
+    let Some(owned) = teams.get(&name).cloned() else {
         return Err(Failure::not_found(format!("no such team: {name}")));
     };
     check_places(teams, &name, &add_path)?;
+    let mut places = owned.clone();
     if let Some(other) = remove_path.iter().find(|path| !places.contains(path)) {
         return Err(Failure::not_found(format!(
             "team {name} does not own {other}, but {}",
@@ -201,7 +212,7 @@ async fn set(arguments: SetArguments, context: &mut Context) -> Outcome {
     places.retain(|place| !remove_path.contains(place));
     places.extend(add_path);
     context.output.note(&format!("team {name} owns {}; --add-path gives it more", places.join(", ")));
-    set_limits(context, &name, places, limits.given()).await
+    set_limits(context, &name, &owned, &places, limits.given()).await
 }
 
 /// Fails if one of the `places` is new to the team `name`, and overlaps one of another team.
@@ -223,7 +234,9 @@ fn check_places(mut teams: BTreeMap<String, Vec<String>>, name: &str, places: &[
 
 async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outcome {
     let CreateArguments { name, members, path, kv_prefix, limits } = arguments;
-    let owned = places_by_team(context, false).await?.remove(&name);
+    let mut teams = places_by_team(context, false).await?;
+    let is_first_team = teams.is_empty();
+    let owned = teams.remove(&name);
     // An existing team gets no further place unless one is given.
     let own_subtree = owned.iter().flatten().find(|place| subtree(place).is_ok()).cloned();
     let own_prefix =
@@ -249,7 +262,9 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
             Err(failure) => return Err(failure),
         }
     }
-    let rules = places.iter().map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
+    // An admin may have changed the rules on what the team already owns.
+    let new_places = places.iter().filter(|place| !owned.iter().flatten().any(|owned| owned == *place));
+    let rules = new_places.map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
     let lines: Vec<Line> = members.into_iter().map(Line::Holder).chain(rules).collect();
     add_lines(context, &name, &lines).await?;
     let mut limits = limits.given();
@@ -264,8 +279,9 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
             limits.entry(resource).or_insert(amount(default).expect("the defaults are valid"));
         }
     }
-    set_limits(context, &name, [owned.unwrap_or_default(), places].concat(), limits).await?;
-    if !denies_by_default(context).await {
+    let owned = owned.unwrap_or_default();
+    set_limits(context, &name, &owned, &[&owned[..], &places].concat(), limits).await?;
+    if is_first_team && !denies_by_default(context).await {
         context.output.warn(
             "teams can still interfere with each other, because paths without a role rule are open by \
              default; to prevent that, run: quorate policy set --default-access deny",

@@ -56,9 +56,10 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
         let pair = ca.renew(&old, &lists, arguments.days).map_err(|error| about(error.to_string()))?;
         let key = arguments.key.clone().or_else(|| default_key(certificate, &old));
         let key = key.ok_or_else(|| about("give the file for the new key with --key".into()))?;
+        check_replaceable(&key, &arguments.dir)?;
         issued.push((FilesJson { certificate: certificate.clone(), key, identity: None }, old, pair));
     }
-    for (files, old, pair) in &issued {
+    for (index, (files, old, pair)) in issued.iter().enumerate() {
         // A CA's directory may be read-only, and an expiring certificate must still be renewed.
         if let Err(error) = super::renewals::record(&arguments.dir, old, &pair.certificate) {
             output.warn(&format!(
@@ -66,7 +67,9 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
                 arguments.dir.display()
             ));
         }
-        install(files, old, pair)?;
+        install(files, old, pair).map_err(|error| {
+            Failure::from(error).after(&format!("{index} of {} certificates were renewed", issued.len()))
+        })?;
     }
     let renewed: Vec<FilesJson> = issued.into_iter().map(|(files, ..)| files).collect();
     output.show_field("renewed", &renewed, |style| {
@@ -76,6 +79,19 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
         }
         table.render(style)
     })
+}
+
+/// Fails if `key` is the CA's key, or an existing file without a key.
+fn check_replaceable(key: &Path, ca_directory: &Path) -> Outcome {
+    let Ok(contents) = read_text(key) else { return Ok(()) };
+    let problem = if contents == read_text(&super::files(ca_directory, "ca").key)? {
+        "is the CA's key"
+    } else if !contents.is_empty() && !contents.contains("PRIVATE KEY-----") {
+        "contains no private key"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!("{} {problem}, and would be replaced", key.display())))
 }
 
 fn default_key(certificate: &Path, contents: &str) -> Option<PathBuf> {

@@ -25,7 +25,7 @@ use crate::failure::{DENIED, Failure, Outcome};
 ///
 /// Point GRPC_XDS_BOOTSTRAP at the file; the gRPC target `xds:///billing` then resolves to the service
 /// billing. Files given with the --tls options are referenced in the output, and Envoy's file
-/// contains the credential of --auth. A warning names each option that the client cannot use.
+/// contains the credential of --auth. Standard error names each option that the client cannot use.
 #[derive(Args, Debug)]
 pub struct BootstrapArguments {
     /// Print a complete Envoy configuration instead (envoy -c FILE). Envoy routes each request to the service
@@ -96,7 +96,10 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     {
         warnings.push("Envoy cannot renew a JWT, and gets no updates once it has expired; prefer a certificate or `quorate token create`");
     }
-    warnings.extend(failover_warning(&arguments, &members)?);
+    let omits_auth = (!arguments.envoy && !credentials.is_empty()).then_some(
+        "the file omits --auth; identify the client with --tls-cert, or in Go and Python with a JWT in `call_creds`",
+    );
+    let notes = [omits_auth, failover_note(&arguments, &members)?];
     let has_https =
         context.api.names().iter().chain(&arguments.server).any(|name| name.starts_with("https://"));
     let tls = Some(context.tls()).filter(|tls| has_https || tls.files().is_some());
@@ -106,6 +109,7 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     };
     let text = serde_json::to_string_pretty(&document).map_err(|error| Failure::other(error.to_string()))?;
     warnings.iter().for_each(|warning| context.output.warn(warning));
+    notes.iter().flatten().for_each(|note| context.output.note(note));
     context.output.text(&text)
 }
 
@@ -130,10 +134,6 @@ fn option_warnings(
             "Envoy sends only one credential, so the file has only the first --auth",
         ),
         (
-            !is_envoy && credentials > 0,
-            "the file omits --auth; identify the client with --tls-cert, or in Go and Python with a JWT in `call_creds`",
-        ),
-        (
             !is_envoy && context.tls().tls_server_name.is_some(),
             "gRPC's xDS client cannot use --tls-server-name, and verifies the name that it dials; pass --server with \
              a name that is in the members' certificates",
@@ -146,7 +146,6 @@ fn option_warnings(
             !is_envoy && arguments.instance_ca.is_some(),
             "gRPC verifies instances only on a channel with xDS credentials; other channels ignore --instance-ca",
         ),
-        (context.is_compressed(), "xDS clients do not compress, so the file omits --gzip and --zstd"),
         (
             is_socket,
             "the file names the client port, where the admin socket's rights do not apply; pass the --tls and --auth \
@@ -161,8 +160,8 @@ fn option_warnings(
     warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
 }
 
-/// Returns a warning if the client stops receiving changes when one member fails.
-fn failover_warning(arguments: &BootstrapArguments, members: &[String]) -> Outcome<Option<&'static str>> {
+/// Returns a note if the client stops receiving changes when one member fails.
+fn failover_note(arguments: &BootstrapArguments, members: &[String]) -> Outcome<Option<&'static str>> {
     let [only] = members else {
         return Ok((!arguments.envoy).then_some(
             "single point of failure: gRPC stays with the first member that responds, and misses all changes while \

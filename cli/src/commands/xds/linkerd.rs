@@ -28,7 +28,7 @@ pub struct LinkerdArguments {
     /// Unix socket of the SPIFFE Workload API, such as a SPIRE agent's.
     #[arg(
         long,
-        value_name = "PATH",
+        value_name = "SOCKET",
         requires = "linkerd",
         default_value = "/tmp/spire-agent/public/api.sock"
     )]
@@ -84,12 +84,12 @@ pub(super) fn run(
         }
     }
     if is_loopback {
-        context.output.warn(
+        context.output.note(
             "Linkerd calls a loopback address in plaintext, and does not notice if that member freezes; in production, \
              pass --server with a DNS name for all members",
         );
     } else if ip.is_some() {
-        context.output.warn(
+        context.output.note(
             "single point of failure: unless the address is a load balancer's, pass --server with a DNS name for all members",
         );
     }

@@ -1,9 +1,10 @@
 //! Prints a result of any length in pieces.
 
+use quorate_core::text::escape_json;
 use serde::Serialize;
 
-use super::{Format, Output};
-use crate::failure::Outcome;
+use super::{Format, Output, remarks};
+use crate::failure::{DENIED, Outcome};
 
 /// How much is printed at a time. A shorter result appears whole or, after an error, not at all.
 const PIECE_BYTES: usize = 256 << 10;
@@ -30,14 +31,22 @@ impl Listing {
         self.bar.inc(1);
     }
 
-    /// Names a subtree that the result lacks.
-    pub fn warn_denied(&self, path: &str) {
-        self.warn(&format!("cannot read the subtree {path}: permission denied"));
+    /// Names a node that the result lacks, with its descendants.
+    pub fn omit_denied(&self, path: &str) {
+        self.omit(DENIED, &format!("cannot read the subtree {path}: permission denied"));
     }
 
-    /// Prints a warning above the progress bar.
-    pub fn warn(&self, text: &str) {
-        self.bar.suspend(|| self.output.warn(text));
+    /// Like [`Output::omit`], above the progress bar.
+    pub fn omit(&self, code: u8, text: &str) {
+        self.bar.suspend(|| self.output.omit(code, text));
+    }
+
+    /// Ends a JSON document with the command's warnings and omissions.
+    pub fn push_close(&mut self) -> Outcome {
+        for (name, value) in remarks::take_fields() {
+            self.push(&format!(",\"{name}\":{}", escape_json(value.to_string())))?;
+        }
+        self.push("}\n")
     }
 
     /// Adds whole lines of a table, or any part of a JSON document.
@@ -53,8 +62,7 @@ impl Listing {
 
     /// Returns what [`Listing::push_open`] adds.
     pub fn open(before: &str, object: &impl Serialize, after: &str) -> String {
-        let json =
-            quorate_core::text::escape_json(serde_json::to_string(object).expect("all keys are strings"));
+        let json = escape_json(serde_json::to_string(object).expect("all keys are strings"));
         [before, &json[..json.len() - 1], after].concat()
     }
 

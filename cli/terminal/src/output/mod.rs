@@ -4,11 +4,13 @@
 //! - [`style`] applies colours, [`table`] aligns columns, and [`listing`] prints long results in pieces.
 //! - [`human`] formats times, sizes and data, and [`json`] defines shared JSON types.
 //!
-//! A closed pipe (`quorate ls / | head -1`) ends the command silently.
+//! A warning also appears in the JSON document, and a result that lacks a part fails its command: see [`remarks`].
+//! A closed pipe (`quorate ls / | head -1`) ends the command without a message.
 
 pub mod human;
 pub mod json;
 pub mod listing;
+mod remarks;
 pub mod style;
 pub mod table;
 
@@ -19,8 +21,9 @@ use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quorate_core::text::{escape_bytes, escape_json};
 use serde::Serialize;
+use serde_json::{Value, json};
 
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use style::Style;
 
 /// The output format.
@@ -71,7 +74,7 @@ impl Output {
     ) -> Outcome {
         let text = match self.format {
             _ if !carries_data => return self.show(document, table),
-            Format::Json => escape_json(serde_json::to_string(document).map_err(std::io::Error::from)?),
+            Format::Json => to_json(document)?,
             Format::Table => table(&Style::of_stderr()),
         };
         Ok(writeln!(std::io::stderr(), "{text}")?)
@@ -79,7 +82,7 @@ impl Output {
 
     /// Prints a JSON document on one line. Fails if it contains a file name that is not UTF-8.
     pub fn json_line<D: Serialize>(&self, document: &D) -> Outcome {
-        let mut line = escape_json(serde_json::to_string(document).map_err(std::io::Error::from)?);
+        let mut line = to_json(document)?;
         line.push('\n');
         self.raw(line.as_bytes())
     }
@@ -110,15 +113,39 @@ impl Output {
         }
     }
 
-    /// Prints a warning to standard error, regardless of the output format.
-    pub fn warn(&self, text: &str) {
-        // Ignore a failed write: if standard error is closed, the warning cannot be shown.
-        let _ = writeln!(
-            std::io::stderr(),
+    /// Prints a line of a long-running command's log to standard error, regardless of the output format.
+    pub fn log(&self, text: &str) {
+        print_error_line(&format!(
             "{} {}",
-            Style::of_stderr().bad("quorate:"),
+            Style::of_stderr().bold("quorate:"),
             human::block(text.as_bytes())
-        );
+        ));
+    }
+
+    /// Prints a warning to standard error, and adds it to the next JSON document.
+    pub fn warn(&self, text: &str) {
+        print_error_line(&match self.format {
+            Format::Table => {
+                format!("{} {}", Style::of_stderr().warn("quorate: warning:"), human::block(text.as_bytes()))
+            }
+            Format::Json => {
+                remarks::add_warning(text);
+                escape_json(json!({ "warning": { "message": text } }).to_string())
+            }
+        });
+    }
+
+    /// Names a part that the result lacks. The command goes on, and then exits with `code`.
+    pub fn omit(&self, code: u8, text: &str) {
+        remarks::add_omission(code);
+        self.warn(text);
+    }
+
+    /// Ends a command. One that has [omitted](Self::omit) a part of its result fails.
+    pub fn finish(&self, outcome: Outcome) -> Outcome {
+        let omission = remarks::finish();
+        outcome?;
+        omission.map_or(Ok(()), |code| Err(Failure::incomplete(code)))
     }
 
     /// Creates a progress bar from an indicatif template. It is hidden for JSON output and if standard error
@@ -131,4 +158,27 @@ impl Output {
         bar.set_style(ProgressStyle::with_template(template).expect("the template is well-formed"));
         bar
     }
+}
+
+fn print_error_line(text: &str) {
+    // Ignore a failed write: if standard error is closed, the line cannot be shown.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// Serializes a document with the command's [`remarks`].
+fn to_json(document: &impl Serialize) -> std::io::Result<String> {
+    let mut fields = remarks::take_fields();
+    if fields.is_empty() {
+        return Ok(escape_json(serde_json::to_string(document)?));
+    }
+    let mut document = serde_json::to_value(document)?;
+    if let Value::Object(own) = &mut document {
+        if let (Some(Value::Array(earlier)), Some(Value::Array(later))) =
+            (own.get_mut("warnings"), fields.get_mut("warnings"))
+        {
+            later.splice(..0, earlier.drain(..));
+        }
+        own.extend(fields);
+    }
+    Ok(escape_json(document.to_string()))
 }

@@ -4,7 +4,7 @@ use super::{CONFLICTS, Plan};
 use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
 use crate::operations::command::Operation;
-use crate::registry::{Entry, Instance, Mode, ServiceName, registration};
+use crate::registry::{Entry, Health, Instance, Mode, ServiceName, registration};
 
 /// Selects what an instance keeps from its previous registration when it registers again. The states of its
 /// health checks are always kept.
@@ -13,7 +13,8 @@ pub enum Inheritance {
     /// If the instance was in maintenance, it stays in maintenance.
     #[default]
     Maintenance,
-    /// The instance keeps its previous mode: serving, draining or in maintenance.
+    /// The instance keeps its previous mode: serving, draining or in maintenance. A persistent instance's drain ends
+    /// if the registration seems to come from a new process.
     Mode,
     /// Like [`Inheritance::Mode`], but the instance also keeps any earlier health checks that the new
     /// registration does not redefine.
@@ -92,9 +93,25 @@ impl Register<'_> {
         let existing = existing.map(|entry| &entry.instance);
         record.init_health(existing);
         record.withhold_until_passing();
-        self.inheritance.pass_on_mode(&mut record, existing, maintenance);
+        // A drain stays with its process. A session identifies that, but a persistent instance has none.
+        let is_successor =
+            self.session.is_none() && existing.is_some_and(|existing| is_restart(existing, &record));
+        let inheritance = if is_successor { Inheritance::Maintenance } else { self.inheritance };
+        inheritance.pass_on_mode(&mut record, existing, maintenance);
         record
     }
+}
+
+/// Returns whether `record` comes from a new process, and not from one that repeats its `existing` registration: it
+/// describes the instance differently, or the instance had stopped passing its checks.
+fn is_restart(existing: &Instance, record: &Instance) -> bool {
+    existing.health == Health::Critical
+        || existing.address != record.address
+        || existing.ports != record.ports
+        || existing.locality != record.locality
+        || existing.version != record.version
+        || existing.tags().ne(record.tags())
+        || existing.user_metadata().ne(record.user_metadata())
 }
 
 /// Plans to move a registration to `session`, with its record unchanged.

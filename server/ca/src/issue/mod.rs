@@ -105,7 +105,8 @@ impl Pair {
     /// Fails on an I/O error, or if either file already exists.
     pub fn write(&self, certificate: &Path, key: &Path) -> std::io::Result<()> {
         create(key, 0o600, &self.key)?;
-        create(certificate, 0o644, &self.certificate)
+        // A key without its certificate would only block the next attempt.
+        create(certificate, 0o644, &self.certificate).inspect_err(|_| drop(std::fs::remove_file(key)))
     }
 }
 
@@ -120,7 +121,9 @@ fn create(path: &Path, mode: u32, contents: &str) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let created = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     created
-        .and_then(|mut file| file.write_all(contents.as_bytes()))
+        .and_then(|mut file| {
+            file.write_all(contents.as_bytes()).inspect_err(|_| drop(std::fs::remove_file(path)))
+        })
         .map_err(|error| std::io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 

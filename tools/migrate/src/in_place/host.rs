@@ -187,6 +187,13 @@ impl Host {
         let verdict = host.admit(Command::Reset)?;
         let _stopped = host.lock_member()?;
         if verdict == Verdict::Done {
+            // A mistyped directory has no fence either.
+            if !directory.fenced_directories().any(|files| files.is_dir()) {
+                let path = directory.data_dir.display();
+                return Err(Error::not_found(format!(
+                    "{path} has no files of ZooKeeper; pass the dataDir of zoo.cfg"
+                )));
+            }
             return Ok(None);
         }
         let loses_writes = directory.is_locked_out() || matches!(host.phase, Phase::Moved | Phase::Finished);

@@ -378,7 +378,7 @@ fn check_readable(report: &dyn Report, source: &Source) -> Result {
 
 /// Warns about what the import will not carry over.
 fn announce(report: &dyn Report, Comparison { tree, source, plan }: &Comparison, scope: &Scope) {
-    report.warn(
+    report.note(
         "container and TTL nodes are imported as persistent nodes, because ZooKeeper's client protocol \
          does not report node types; use `quorate migrate` to preserve the types",
     );

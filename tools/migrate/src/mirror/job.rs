@@ -1,7 +1,8 @@
 //! Runs a copy whose source does not have to be followed: checks it, writes it, and verifies it.
 
+use quorate_core::access::roles;
 use quorate_core::id::Zxid;
-use quorate_subtree::{Copier, Options, Origin, Scope, Tree, Writer};
+use quorate_subtree::{Copier, Options, Origin, Plan, Scope, Tree, Writer};
 
 use super::bulk::Bulk;
 use super::connection::Connection;
@@ -44,6 +45,12 @@ impl<'a> Job<'a> {
         let mut source = WithHistory::read(self.source, self.bulk, top, since).await?;
         let mut plan = self.copier(&source, &options, &steps).check().await?;
         outcome::reject(report, &plan.problems, self.hint())?;
+        // A restore is meant to bring back what was there, whatever has changed since.
+        if self.restore_point.is_none() && !given.force {
+            reject_harm(&plan, given)?;
+        }
+        // The summary counts them.
+        progress.copied.ephemerals = std::mem::take(&mut plan.ephemerals).count;
         plan.warnings().into_iter().for_each(|warning| outcome::warn(report, warning));
         if source.is_incomplete && self.restore_point.is_some() && plan.created > 0 {
             report.warn(
@@ -55,7 +62,6 @@ impl<'a> Job<'a> {
         if given.dry_run {
             return Ok(Copied::Planned(plan.changes));
         }
-        progress.copied.ephemerals = plan.ephemerals.count;
         for _ in 0..REPAIR_ROUNDS_MAX {
             if plan.writes == 0 {
                 break;
@@ -90,9 +96,19 @@ impl<'a> Job<'a> {
     fn hint(&self) -> &'static str {
         match self.bulk {
             Some(_) => "nothing was written",
-            None => {
-                "nothing was written; an admin of a Quorate cluster with version 3 or later needs no ACL's permission"
-            }
+            None => "nothing was written; an admin of a Quorate cluster needs no ACL's permission",
         }
     }
+}
+
+/// Fails if the copy would do more than put the source's nodes in place.
+fn reject_harm(plan: &Plan, given: &CopyOptions) -> Result {
+    let harm = match plan.harms().first() {
+        Some(harm) => outcome::describe(harm.heading, harm.paths),
+        None if plan.deleted > 0 && roles::is_admin_only(&given.path) => {
+            format!("the copy deletes {} of the nodes in {}, which define access", plan.deleted, given.path)
+        }
+        None => return Ok(()),
+    };
+    Err(Error::conflict(harm).with_hint("nothing was written; if this is intended, pass --force"))
 }

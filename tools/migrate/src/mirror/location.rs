@@ -123,7 +123,7 @@ pub async fn export_file(
         return Err(error.with_hint("pass --partial to export what you may read"));
     }
     if let Connection::Plain(_) = source {
-        report.warn(&format!("{}; {}", super::NEEDS_ADMIN, super::KINDS_LOST));
+        report.note(&format!("{}; {}", super::NEEDS_ADMIN, super::KINDS_LOST));
     }
     destination.finish()?;
     Ok(exported)

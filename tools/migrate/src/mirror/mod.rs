@@ -39,7 +39,7 @@ pub use import::release;
 use job::Job;
 pub use location::{Location, export_file, open_file};
 pub use outcome::{Copied, CopyStats, Summary};
-pub use progress::{CopyOptions, Following, Progress};
+pub use progress::{CopyOptions, Following, Progress, RESUME_HINT};
 use session::Session;
 use zookeeper_source::failure;
 use zookeeper_target::Ensemble;
@@ -62,6 +62,10 @@ pub async fn import(
 ) -> Result<Copied> {
     let (top, is_exact) = (options.path.as_str(), target.bulk().is_some());
     check_top(&Walk(Ensemble(source, top)), top, is_exact).await?;
+    if !is_exact && !options.force && !options.dry_run {
+        return Err(Error::conflict(format!("{NEEDS_ADMIN}; without it, {COUNTERS_LOST}"))
+            .with_hint("nothing was written; if this is intended, pass --force"));
+    }
     let is_keeper = source.is_keeper().await.map_err(|error| failure(&error, "/"))?;
     let mut scope = if is_exact { Scope::with_quotas(top) } else { Scope::subtree(top) };
     scope.excluded = Scope::without_access(top).excluded;
@@ -73,12 +77,12 @@ pub async fn import(
         if top != "/" {
             return Err(Error::usage(skipped));
         }
-        progress.report.warn(&skipped);
+        progress.report.note(&skipped);
         scope.excluded.push(KEEPER_ROOT);
     }
     warn_of_counters(target, progress);
     if is_keeper && is_exact {
-        progress.report.warn(
+        progress.report.note(
             "ClickHouse Keeper does not show sequence counters, so each continues from its node's \
              cversion: numbers may be skipped, but none is repeated",
         );
@@ -99,7 +103,7 @@ pub async fn export(
 ) -> Result<Copied> {
     let (source, top) = (WithoutSessionKeys(Walk(Session::new(source, None).await?)), &options.path);
     check_top(&source, top, false).await?;
-    progress.report.warn(&format!(
+    progress.report.note(&format!(
         "ZooKeeper's protocol cannot set metadata, so containers and TTL nodes become persistent, {COUNTERS_LOST}"
     ));
     warn_of_roles(&source, progress).await?;
@@ -114,7 +118,8 @@ pub async fn export(
         restore_point: None,
         is_source_live: true,
     };
-    job.run(options, progress).await
+    // The ensemble is a mirror, whose ACLs are meant to follow the cluster's.
+    job.run(&CopyOptions { force: true, ..options.clone() }, progress).await
 }
 
 /// Copies a subtree from `state`, which was restored from a backup.
@@ -151,11 +156,11 @@ pub async fn import_file(
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
     check_reserved(&options.path, target.bulk().is_some())?;
-    if source.has_counters() {
-        warn_of_counters(target, progress);
+    if source.has_counters() && target.bulk().is_none() {
+        progress.report.note(&format!("{NEEDS_ADMIN}; {COUNTERS_LOST}"));
     }
     if !source.has_kinds() {
-        progress.report.warn(&format!("in this file, {KINDS_LOST}"));
+        progress.report.note(&format!("in this file, {KINDS_LOST}"));
     }
     Job { origin: Origin::File, ..Job::new(source, target) }.run(options, progress).await
 }
@@ -179,11 +184,9 @@ pub async fn copy(
             "cannot copy {from} to another path: it contains the cluster's own nodes"
         )));
     }
-    warn_of_counters(target, progress);
     if let Location::Cluster(Connection::Plain(..), _) = source {
-        progress.report.warn(KINDS_LOST);
+        progress.report.note(&format!("{NEEDS_ADMIN}; {KINDS_LOST}"));
     }
-    warn_of_roles(whole, progress).await?;
     warn_of_left_out(whole, from, progress).await;
     let (tree, is_source_live) = (source.at(&options.path), matches!(source, Location::Cluster(..)));
     Job { is_source_live, ..Job::new(&*tree, target) }.run(options, progress).await

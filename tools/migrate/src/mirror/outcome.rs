@@ -86,8 +86,8 @@ impl Summary {
 /// nothing if there are none.
 pub(super) fn reject(report: &dyn Report, problems: &List<Rejection>, hint: &str) -> Result {
     let Some(first) = problems.items.first() else { return Ok(()) };
-    let details = problems.items.iter().map(|problem| problem.detail.as_str());
-    report_items(report, "these nodes cannot be copied", details, problems.count);
+    let items = problems.items.iter().map(|problem| problem.detail.clone()).collect();
+    list(report, "these nodes cannot be copied", &List { items, count: problems.count });
     let is_full = first.kind == quorate_core::error::ErrorKind::QuotaExceeded;
     let hint = if is_full { "see `quorate quota list`; an admin can raise the limit" } else { hint };
     Err(Error::rejected(first.kind, format!("cannot copy {}", first.detail)).with_hint(hint))
@@ -97,23 +97,18 @@ pub(super) fn warn(report: &dyn Report, warning: Warning<'_>) {
     list(report, warning.heading, warning.paths);
 }
 
-/// Reports a heading and its items as warnings, unless there are no items.
+/// Reports a heading and its items as a warning, unless there are no items.
 pub(super) fn list(report: &dyn Report, heading: &str, list: &List) {
     if !list.is_empty() {
-        report_items(report, heading, list.items.iter().map(String::as_str), list.count);
+        report.warn(&describe(heading, list));
     }
 }
 
-fn report_items<'a>(
-    report: &dyn Report,
-    heading: &str,
-    items: impl ExactSizeIterator<Item = &'a str>,
-    count: u64,
-) {
-    let others = count - items.len() as u64;
-    report.warn(&format!("{heading}:"));
-    items.for_each(|item| report.warn(&format!("  {}", escape(item))));
-    if others > 0 {
-        report.warn(&format!("  and {others} more"));
+/// Returns a heading, and then a line for each item.
+pub(super) fn describe(heading: &str, list: &List) -> String {
+    let lines = String::from_iter(list.items.iter().map(|item| format!("\n  {}", escape(item))));
+    match list.count - list.items.len() as u64 {
+        0 => format!("{heading}:{lines}"),
+        others => format!("{heading}:{lines}\n  and {others} more"),
     }
 }

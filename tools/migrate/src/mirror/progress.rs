@@ -11,8 +11,11 @@ use super::outcome::CopyStats;
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
 pub(super) const REPAIR_ROUNDS_MAX: usize = 5;
 
+/// How to continue a copy that has stopped.
+pub const RESUME_HINT: &str = "run the command again to resume, `cp` with --overwrite";
+
 /// What to copy, and how.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CopyOptions {
     /// The root of the subtree, which must be a valid path.
     pub path: String,
@@ -23,6 +26,8 @@ pub struct CopyOptions {
     pub follow: bool,
     /// Whether to create those missing ancestors that the source lacks too.
     pub parents: bool,
+    /// Whether the caller has confirmed the [harms](quorate_subtree::Plan::harms) of the copy.
+    pub force: bool,
 }
 
 impl CopyOptions {
@@ -50,9 +55,7 @@ impl quorate_subtree::Progress for Steps<'_> {
     }
 
     fn stopped(&self, done: u64, total: u64) {
-        self.0.warn(&format!(
-            "the copy stopped after {done} of {total} writes; run the command again to resume"
-        ));
+        self.0.warn(&format!("the copy stopped after {done} of {total} writes; {RESUME_HINT}"));
     }
 }
 
@@ -67,9 +70,9 @@ impl Following {
     }
 }
 
-/// The progress of a copy, which stays readable if the copy is cancelled.
+/// The progress of a copy.
 pub struct Progress<'a> {
-    pub copied: CopyStats,
+    pub(super) copied: CopyStats,
     pub(super) report: &'a dyn Report,
     following: &'a Following,
 }

@@ -244,8 +244,8 @@ impl Follower {
             return address.transpose().map(drop).map_err(|error| format!("cannot resolve {host}: {error}"));
         };
         instance.address = ip.to_string();
-        // Each process creates its own node.
-        instance.generation = stat.czxid.0;
+        // A process keeps its session, although Curator creates its node again after each reconnect.
+        instance.generation = if stat.ephemeral_owner.0 == 0 { stat.czxid.0 } else { stat.ephemeral_owner.0 };
         if check_text(ORIGINAL_ID_KEY, &node.name, TEXT_BYTES_MAX).is_ok() {
             instance.metadata.insert(ORIGINAL_ID_KEY.into(), node.name.clone());
         }

@@ -103,9 +103,12 @@ pub struct PolicyArguments {
     /// After a change, print all notes on the policy. By default, only new ones for connected clients are printed.
     #[arg(long)]
     pub(super) all_notes: bool,
-    /// Store nothing. Fail if a change of --identity or --port may cut callers off from instances.
+    /// Make the checks of a change, and store nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Store a --port, --identity, --split or --route that does not fit the registered instances.
+    #[arg(long)]
+    pub(super) force: bool,
 }
 
 /// An optional policy setting. `None` removes it.

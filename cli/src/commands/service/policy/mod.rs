@@ -3,6 +3,7 @@
 mod arguments;
 mod display;
 mod notes;
+mod releases;
 mod routes;
 mod support;
 
@@ -67,36 +68,48 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     attempt(&arguments, context).await
 }
 
-/// Warns before a change that may cut callers off. In a dry run, fails instead.
-async fn check_reachability(
+/// Fails if a change does not fit the service's instances, unless the arguments confirm it.
+async fn check_instances(
     arguments: &PolicyArguments,
     context: &mut Context,
-    old: Connection<'_>,
-    new: Connection<'_>,
+    old: &Current,
+    new: &Current,
 ) -> Outcome {
-    if old == new {
+    let (before, after) = (old.connection(), new.connection());
+    let removes_nothing = arguments.remove && old.version.is_none();
+    if before == after && old.policy.split == new.policy.split && old.routes == new.routes && !removes_nothing
+    {
         return Ok(());
     }
-    let service = match show::discover(context, &arguments.service, None, String::new()).await {
+    let mut service = match show::discover(context, &arguments.service, None, String::new()).await {
         // The right to change a policy does not depend on the right to read the instances.
         Err(failure) if failure.is(ErrorKind::NoAuth) && !arguments.dry_run => return Ok(()),
         service => service?,
     };
-    match reachability::problem(&service, old, new) {
-        Some(problem) if arguments.dry_run => return Err(Failure::conflict(problem)),
-        Some(problem) => context.output.warn(&problem),
-        None => {}
+    if removes_nothing && service.instances.is_empty() {
+        return Err(Failure::not_found(format!("{} has neither a policy nor instances", arguments.service)));
     }
-    if old.has_identity && !new.has_identity {
+    if releases::has_empty_name(&service, old, new) {
+        return Err(Failure::usage("a release in --split is empty, as with an unset variable"));
+    }
+    let misspelling = releases::problem(&service, old, new);
+    // Without the identity, nothing changes for an instance that got no calls with it.
+    let removes_identity = before.has_identity && !after.has_identity;
+    service.instances.retain(|instance| {
+        releases::is_called(instance, new) && (!removes_identity || releases::is_called(instance, old))
+    });
+    let unreachable = reachability::problem(&service, before, after).filter(|_| before != after);
+    if let Some(problem) = misspelling.or(unreachable)
+        && !arguments.force
+    {
+        return Err(Failure::harm(problem));
+    }
+    if removes_identity {
         context.output.warn(&format!(
-            "without the identity, callers expect the name {} in the instances' certificates; if those lack it, all calls \
-             fail, except from callers with --no-instance-name-check",
+            "without the identity, callers expect the name {} in the instances' certificates, unless they have \
+             --no-instance-name-check, and Linkerd's proxies do not use TLS",
             arguments.service.host()
         ));
-        context.output.warn(
-            "without the identity, Linkerd's proxies do not use TLS, so they cannot call the TLS instances; if the \
-             service has such callers, move its traffic to plaintext instances with --split in the same command",
-        );
     }
     Ok(())
 }
@@ -112,40 +125,38 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
     let service = &arguments.service;
     let old = read(context, service).await?;
     if arguments.remove && !arguments.apply_to(&old).is_ok_and(|changed| changed == old) {
-        context.output.warn("--remove ignores the other settings; set them in a second command");
+        return Err(Failure::usage(
+            "--remove cannot be used with other settings; set them in a second command",
+        ));
     }
     let new = if arguments.remove { Current::default() } else { arguments.apply_to(&old)? };
     if new == old && !arguments.remove {
         return display::show(context, service, old);
     }
     new.validate()?;
-    check_reachability(arguments, context, old.connection(), new.connection()).await?;
+    check_instances(arguments, context, &old, &new).await?;
     if new.keys.ring_key != old.keys.ring_key {
         notes::warn_of_ring_key(context, service, new.keys.ring_key).await;
     }
     if arguments.dry_run {
         return show_dry_run(context, &service.to_string());
     }
-    if arguments.remove {
-        return write(context, service, None, old.version).await;
+    let policy = (!arguments.remove).then(|| new.changes_since(&old));
+    let zxid = write(context, service, policy, old.version).await?;
+    if !arguments.remove {
+        let stored = read(context, service).await.map_err(|failure| failure.after("the policy is set"))?;
+        notes::print_after_change(context, arguments, &old, &stored).await;
     }
-    write(context, service, Some(new.changes_since(&old)), old.version).await?;
-    let stored = read(context, service).await?;
-    notes::print_after_change(context, arguments, &old, &stored).await;
-    Ok(())
+    let document = serde_json::json!({ "service": service.to_string(), "zxid": zxid });
+    let state = if arguments.remove { "removed" } else { "set" };
+    context.output.show(&document, |_| format!("the policy of {service} is {state}"))
 }
 
 /// Warns that an identity or a keyed policy is not exported with its service, and prints the command that copies it.
 pub(super) async fn warn_of_export(context: &mut Context, service: &ServiceName) {
     // The right to export does not include the right to read the policy.
     let Current { policy, keys, identity, .. } = read(context, service).await.unwrap_or_default();
-    if let Some(names) = identity {
-        context.output.warn(&format!(
-            "policies are not exported; to verify the instances, run in the importing cluster: quorate service policy \
-             {service} --identity {}",
-            names.join(",")
-        ));
-    }
+    let mut options = Vec::from_iter(identity.map(|names| format!("--identity {}", names.join(","))));
     if policy.balancing.is_keyed() {
         let (balancing, min, max) = (policy.balancing.name(), policy.ring_points_min, policy.ring_points_max);
         let points = keys
@@ -153,10 +164,16 @@ pub(super) async fn warn_of_export(context: &mut Context, service: &ServiceName)
             .fixed()
             .filter(|_| min == 0)
             .map_or("auto".into(), |points| points.to_string());
+        options.push(format!(
+            "--balancing {balancing} --ring-points {min}:{max} --points-per-weight {points} --ring-key {}",
+            keys.ring_key.name()
+        ));
+    }
+    if !options.is_empty() {
         context.output.warn(&format!(
-            "policies are not exported; for the same owners of keys, run in the importing cluster: quorate service \
-             policy {service} --balancing {balancing} --ring-points {min}:{max} --points-per-weight {points} \
-             --ring-key {}", keys.ring_key.name()
+            "policies are not exported; so that its callers treat the service alike, run in the importing cluster: \
+             quorate service policy {service} {}",
+            options.join(" ")
         ));
     }
 }
@@ -195,7 +212,7 @@ async fn write(
     service: &ServiceName,
     policy: Option<v1::Policy>,
     version: Option<i32>,
-) -> Outcome {
+) -> Outcome<u64> {
     let is_removed = policy.is_none();
     let request = v1::SetPolicyRequest {
         namespace: service.namespace().into(),
@@ -205,12 +222,7 @@ async fn write(
         version,
         credentials: context.api.credentials(),
     };
-    let subject = service.to_string();
     let zxid = context.api.call(Call::Write, RegistryClient::set_policy, &request).await?.zxid;
     context.api.observe_zxid(zxid);
-    let document = serde_json::json!({ "service": subject, "zxid": zxid });
-    context.output.show(&document, |_| match is_removed {
-        true => format!("the policy of {subject} is removed"),
-        false => format!("the policy of {subject} is set"),
-    })
+    Ok(zxid)
 }

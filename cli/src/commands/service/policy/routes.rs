@@ -40,7 +40,12 @@ pub(super) fn parse(texts: &[String]) -> Outcome<Vec<Route>> {
 }
 
 fn with_part(route: Route, part: &str) -> Option<Route> {
-    match part.trim().split_once('=')? {
+    // An empty prefix would match every request.
+    match part
+        .trim()
+        .split_once('=')
+        .filter(|(_, value)| !value.is_empty() && value.trim_matches(':') == *value)?
+    {
         ("prefix", prefix) if route.prefix.is_empty() => Some(route.with_prefix(prefix)),
         ("header", header) => Some(match header.split_once(':') {
             Some((name, value)) => route.with_header(name, value.trim()),

@@ -97,7 +97,7 @@ abstract class RoutingFixture extends ClusterFixture {
   }
 
   void policy(String flags) throws IOException, InterruptedException {
-    quorate(("service policy " + name + "/web " + flags).split(" "));
+    quorate(("service policy " + name + "/web --force " + flags).split(" "));
   }
 
   ManagedChannel channel(Quorate caller) {
