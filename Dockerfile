@@ -20,7 +20,7 @@ RUN deploy/components/notices.py programs target/licenses \
 FROM ${RUN_BASE}
 LABEL org.opencontainers.image.title="Quorate" \
       org.opencontainers.image.description="A coordination service and service registry, replicated with Raft" \
-      org.opencontainers.image.version="0.9.1" \
+      org.opencontainers.image.version="0.10.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 # S3 endpoints and JWT issuers are verified with the CA certificates, which the slim image lacks.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libgssapi-krb5-2 && rm -rf /var/lib/apt/lists/*

@@ -20,6 +20,8 @@ x-member: &member
     QUORATE_CONSUL_HOSTS: localhost
     QUORATE_HTTP_HOSTS: localhost
     QUORATE_ADMIN_ACCESS: roles
+    # The peer ports are not published, so only this project's containers and their host reach them.
+    QUORATE_PEER_TLS: "off"
     # Each member finds itself in this list by its host name.
     QUORATE_PEERS: quorate-1:7401,quorate-2:7401,quorate-3:7401
 

@@ -75,6 +75,7 @@ class Quorate(System):
         command: Command = [self.program, "serve", f"--member-id={member.id}", f"--data-dir={member.directory}"]
         command += [f"--initial-cluster={initial}", *(flag.replace("{id}", str(member.id)) for flag in self.flags)]
         command += [f"--{listener}-listen={member.address(listener)}" for listener in self.listeners]
+        command.append("--admin-access=anyone")
         # All clients have the same address.
         command += ["--zookeeper-connections=100000", "--client-connections-per-address=100000"]
         return command if member in voters else [*command, "--join=true"]

@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorate</groupId>
   <artifactId>quorate-client</artifactId>
-  <version>0.9.1</version>
+  <version>0.10.0</version>
   <name>Quorate client</name>
   <description>Nodes, locks, service registration, shards and load balancing on a Quorate cluster</description>
   <licenses>

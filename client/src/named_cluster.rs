@@ -76,7 +76,15 @@ impl NamedCluster {
     /// # Errors
     /// Same as [`NamedCluster::load`].
     pub fn find(text: &str, name: Option<&str>) -> Result<Option<NamedCluster>> {
-        let mut file: File = toml::from_str(text).map_err(|error| Error::BadArguments(error.to_string()))?;
+        let mut file: File = toml::from_str(text).map_err(|error: toml::de::Error| {
+            // The error's own text quotes the whole line, which may hold a secret.
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let line = before.matches('\n').count() + 1;
+            Error::BadArguments(format!(
+                "line {line}: {}",
+                quorate_core::text::without_value(error.message())
+            ))
+        })?;
         let Some(name) = name.map(str::to_owned).or(file.current) else { return Ok(None) };
         Err(Error::BadArguments(match file.clusters.remove(&name) {
             Some(cluster) if cluster.endpoints.is_empty() => format!("clusters.{name}: endpoints is empty"),

@@ -28,6 +28,8 @@ use crate::error::ServerError;
 
 /// How often a member under repair repeats what it waits for.
 const REPAIR_LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a member that waits for its cluster version updates the reason.
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running member, without its frontends.
 pub struct Member {
@@ -92,7 +94,7 @@ pub async fn open(
 }
 
 /// Waits until the member may serve clients, and reports what it waits for.
-pub async fn until_servable(replica: &Replica, switch: &PeerSwitch) {
+pub async fn until_servable(replica: &Replica, coordinator: &Coordinator, switch: &PeerSwitch) {
     until_repaired(replica, switch).await;
     if !replica.has_minimum_version() {
         let status = format!(
@@ -100,7 +102,13 @@ pub async fn until_servable(replica: &Replica, switch: &PeerSwitch) {
         );
         tracing::info!("{status}");
         switch.set_waits_for(&status);
-        replica.until_minimum_version().await;
+        while timeout(STATUS_INTERVAL, replica.until_minimum_version()).await.is_err() {
+            // The version is raised by a write, which a full disk also prevents.
+            match coordinator.availability().check_ready() {
+                Ok(()) => switch.set_waits_for(&status),
+                Err(cause) => switch.set_waits_for(&format!("{status}; {cause}")),
+            }
+        }
         switch.set_waits_for("");
     }
 }

@@ -65,6 +65,7 @@ async fn run(
     ready: oneshot::Sender<()>,
 ) -> Result<(), ServerError> {
     tokio::pin!(shutdown);
+    config.check_exposure()?;
     let metrics = Metrics::new();
     let acceptors = Acceptors::new(&config, &metrics, &environment)?;
     let workers = &threads.workers;
@@ -129,7 +130,7 @@ async fn run(
         member.tasks.extend(workers.enter(|| spawn_monitoring(&config, &member.backend, &acceptors)));
     }
     let preparing = async {
-        member::until_servable(&replica, &platform.switch).await;
+        member::until_servable(&replica, &member.backend.coordinator, &platform.switch).await;
         let access =
             crate::access::start(&config, &mut member, audit.as_ref(), &environment, workers).await?;
         if let Some(in_place) = in_place {

@@ -82,6 +82,9 @@ class Cluster(Servers):
     In a flag, `{id}` stands for the member's id. `program` replaces QUORATED.
     """
 
+    # Most tests are not about access, and administer the cluster without a credential.
+    is_open = True
+
     def __init__(
         self, members: int, *options: str, frontends: Sequence[str] = (), program: str | Path | None = None
     ) -> None:
@@ -96,6 +99,8 @@ class Cluster(Servers):
         for index in range(members):
             command = [program or os.environ["QUORATED"], "serve", f"--member-id={index + 1}", "--disk-reserve-mb=16"]
             command += [f"--initial-cluster={initial}", f"--data-dir={self.directory}/{index + 1}"]
+            if self.is_open and not any(option.startswith("--admin-access") for option in options):
+                command.append("--admin-access=anyone")
             command += [option.replace("{id}", str(index + 1)) for option in options]
             self.commands.append(command + [f"--{name}-listen={self.addresses(name)[index]}" for name in self.ports])
 

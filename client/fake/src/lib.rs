@@ -1,5 +1,6 @@
 //! An in-process member, on which the SDK's tests and documentation examples run.
 
+mod features;
 mod member;
 
 use std::time::Duration;

@@ -28,6 +28,8 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::features::Features;
+
 const MEMBER: MemberId = MemberId(1);
 
 /// A running fake member. Dropping it stops the server.
@@ -107,8 +109,10 @@ impl Fake {
         let service = v1::session_server::SessionServer::new(SessionService(member.clone()));
         let task = tokio::spawn(async move {
             let incoming = TcpListenerStream::new(listener);
-            let served =
-                tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
+            let served = tonic::transport::Server::builder()
+                .add_service(service)
+                .add_service(Features)
+                .serve_with_incoming(incoming);
             served.await.expect("the fake serves until it is aborted");
         });
         Fake { address, member, task }
@@ -124,7 +128,12 @@ impl Fake {
         let mut fake = Fake::start().await;
         let service = v1::session_server::SessionServer::new(SessionService(fake.member.clone()));
         let incoming = tokio_stream::wrappers::UnixListenerStream::new(listener);
-        let mut served = Box::pin(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
+        let mut served = Box::pin(
+            tonic::transport::Server::builder()
+                .add_service(service)
+                .add_service(Features)
+                .serve_with_incoming(incoming),
+        );
         fake.task.abort();
         fake.address = format!("unix:{}", path.display());
         // A paused clock jumps to the next timer whenever tasks wait for I/O. This timer keeps the jumps short.

@@ -248,6 +248,29 @@ impl Access {
         decision
     }
 
+    /// Returns whether a rule or the default lets a caller without a built-in role read `path`.
+    pub fn permits_read(&self, path: &str, identities: &[Identity]) -> bool {
+        match self.decide(path, Permissions::READ, identities) {
+            Decision::Superuser | Decision::Granted(_) => true,
+            Decision::Restricted(_) => false,
+            Decision::NoRule => !self.policy.denies_by_default,
+        }
+    }
+
+    /// Returns whether the rules let a client without a credential read `path` and everything below it.
+    pub fn is_subtree_public(&self, path: &str) -> bool {
+        let may_be_below = |rule: &&Rule| {
+            let mut patterns = names(&rule.path);
+            names(path).all(|name| {
+                patterns.next().is_some_and(|pattern| {
+                    pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
+                })
+            })
+        };
+        self.permits_read(path, &[])
+            && self.rules.iter().filter(may_be_below).all(|rule| self.permits_read(&rule.path, &[]))
+    }
+
     /// Returns whether the same rules cover both paths, so that [`Access::decide`] treats them alike.
     pub(crate) fn has_same_rules(&self, one: &str, other: &str) -> bool {
         self.rules.is_empty() || self.rules_on(one).eq(self.rules_on(other))

@@ -13,7 +13,7 @@
 use std::fmt;
 
 /// The newest cluster version that this build supports.
-pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(8);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(9);
 
 /// The oldest cluster version at which a member serves clients. Older logs and backups still replay by their own rules,
 /// so apply keeps its gates. No other code needs a gate for this version or an earlier one.
@@ -21,7 +21,7 @@ pub const MINIMUM_VERSION: ClusterVersion = ClusterVersion(8);
 
 /// The release that introduced each cluster version, starting with version 1.
 const RELEASES: [&str; NEWEST_VERSION.0 as usize] =
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.9.0"];
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.9.0", "0.10.0"];
 
 /// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,6 +207,11 @@ impl ClusterVersion {
     /// Returns whether a client that has used up its request ids can still open a lease. Since version 7.
     pub(crate) fn reserves_ids_for_leases(self) -> bool {
         self.0 >= 7
+    }
+
+    /// Returns whether a lock-delay lasts as long as its node, whatever the cluster's clock says. Since version 9.
+    pub(crate) fn times_lock_delays_by_their_nodes(self) -> bool {
+        self.0 >= 9
     }
 
     /// Returns the release that introduced this version, if this build knows it.

@@ -20,6 +20,11 @@ const BYTES_MAX: usize = 64 * 1024;
 const IMPORT_BYTES_MAX: usize = 64 << 20;
 
 impl Instance {
+    /// Returns whether `data` has the size and the first byte of an instance's record.
+    pub(crate) fn may_be_encoded_in(data: &[u8]) -> bool {
+        data.first() == Some(&FORMAT) && data.len() <= BYTES_MAX
+    }
+
     /// Encodes the instance as znode data.
     pub fn encode(&self) -> Bytes {
         encode(&to_stored(self))

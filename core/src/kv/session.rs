@@ -114,7 +114,7 @@ pub(crate) fn creator_of(identities: &[Identity], version: ClusterVersion) -> Ve
 }
 
 /// Returns the address that a trusted proxy has forwarded, or else that of the connection.
-pub(crate) fn client_address(identities: &[Identity]) -> Option<Identity> {
+pub fn client_address(identities: &[Identity]) -> Option<Identity> {
     let find = |scheme: &str| identities.iter().find(|identity| identity.scheme == scheme);
     let id = find(CLIENT_ADDRESS).or_else(|| find("ip"))?.id.clone();
     Some(Identity { scheme: CLIENT_ADDRESS.into(), id })

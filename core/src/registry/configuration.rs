@@ -54,6 +54,11 @@ pub fn revision_path(name: &str, revision: u32) -> Result<String, Error> {
     Ok(format!("{}/{}", path(name)?, revision_name(revision)))
 }
 
+/// Returns whether `path` is below a value's node, as its revisions are.
+pub(crate) fn is_revision(path: &str) -> bool {
+    path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/')).is_some_and(|rest| rest.contains('/'))
+}
+
 /// Returns the revision that a child of a value's node stores, or `None` if the child is not a revision.
 pub fn parse_revision(child_name: &str) -> Option<u32> {
     child_name.parse().ok()
@@ -90,12 +95,15 @@ pub fn put<'a>(
         None => create(path.clone(), value.clone(), AclEntry::open()),
         Some(version) => MultiOperation::SetData { path: path.clone(), data: Some(value.clone()), version },
     }];
-    operations.push(create(revision_path(name, revision)?, value, AclEntry::open()));
-    let stored: Vec<u32> = children.into_iter().filter_map(parse_revision).collect();
-    let surplus = (stored.len() + 1).saturating_sub(REVISIONS as usize);
+    // A value that was copied without its version has revisions from this number on. They are older than all others.
+    let mut stored: Vec<u32> = children.into_iter().filter_map(parse_revision).collect();
+    stored.sort_by_key(|stored| (*stored < revision, *stored));
+    let collisions = usize::from(stored.first() == Some(&revision));
+    let surplus = (stored.len() + 1).saturating_sub(REVISIONS as usize).max(collisions);
     for oldest in stored.into_iter().take(surplus) {
         operations.push(delete(revision_path(name, oldest)?));
     }
+    operations.push(create(revision_path(name, revision)?, value, AclEntry::open()));
     Ok((revision, operations))
 }
 

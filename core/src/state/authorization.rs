@@ -13,6 +13,7 @@ use crate::access::roles::{self, Role};
 use crate::access::{Access, Decision};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
+use crate::registry::configuration;
 use crate::tree::node::Slot;
 use crate::tree::path::{self, CONFIG_PATH};
 use crate::watches::change::Change;
@@ -194,6 +195,9 @@ impl State {
         if requested == Permissions::READ && self.hides_role(path, identities) {
             return (false, "only the roles operator and admin may read here".into());
         }
+        if requested == Permissions::READ && self.hides_revision(path, identities) {
+            return (false, format!("not granted by the ACL of {}", path::parent(path)));
+        }
         if requested == Permissions::ADMIN && self.may_repair_acls(identities) {
             return (true, "the role admin may set every ACL".into());
         }
@@ -233,17 +237,23 @@ impl State {
     }
 
     /// Returns whether these identities' roles let them read `path`. Reading a role definition requires at
-    /// least the `operator` role, because definitions can contain password hashes. That extra rule is meant
-    /// only for serving reads, so do not call this method when applying a command from the log.
+    /// least the `operator` role, because definitions can contain password hashes. Reading a revision requires
+    /// the right to its configuration value. These extra rules are meant only
+    /// for serving reads, so do not call this method when applying a command from the log.
     pub fn roles_permit_read(&self, path: &str, identities: &[Identity]) -> bool {
-        !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
+        !self.hides_role(path, identities)
+            && !self.hides_revision(path, identities)
+            && self.roles_permit_path(path, Permissions::READ, identities)
     }
 
     /// Returns true if [`State::roles_permit_read`] gives the same result for both paths, no matter who the
     /// caller is. The check is conservative: it may return false even though the results are the same.
     pub fn has_same_readers_by_role(&self, one: &str, other: &str) -> bool {
         let is_special = |path: &str| {
-            roles::is_in_roles_subtree(path) || roles::is_admin_only(path) || path == CONFIG_PATH
+            roles::is_in_roles_subtree(path)
+                || roles::is_admin_only(path)
+                || path == CONFIG_PATH
+                || configuration::is_revision(path)
         };
         one == other || !is_special(one) && !is_special(other) && self.access.has_same_rules(one, other)
     }
@@ -322,6 +332,7 @@ impl State {
         if !access.is_same(&self.access) {
             let before = std::mem::replace(&mut self.access, Arc::new(access));
             self.recount_places(&before.teams);
+            self.past_access.record(self.zxid, before);
         }
     }
 }

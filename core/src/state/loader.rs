@@ -165,6 +165,7 @@ impl StateLoader {
         }
         state.recount_budgets();
         state.reload_roles();
+        state.forget_past_access();
         state.reload_tenants();
         state.start_clean();
         Ok(state)

@@ -19,6 +19,7 @@ mod budgets;
 mod bulk_read;
 mod bulk_write;
 mod denied;
+mod derived;
 mod digest_scan;
 mod expirable;
 mod frozen;
@@ -111,6 +112,7 @@ pub struct State {
     /// The parsed roles and access policy, which determine who may access which paths. They are rebuilt from
     /// the nodes under [`crate::access::roles::ROOT`] whenever those change.
     access: std::sync::Arc<Access>,
+    past_access: derived::PastAccess,
     /// The per-subtree quota limits, parsed from the nodes below `/zookeeper/quota`, and the sessions that
     /// count towards those limits.
     tenants: TenantTable,
@@ -195,6 +197,7 @@ impl State {
             acls: AclTable::default(),
             acl_changes: 0,
             access: Default::default(),
+            past_access: Default::default(),
             tenants: TenantTable::default(),
             ledger: budgets::Ledger::new(),
             sessions: Sessions::new(),

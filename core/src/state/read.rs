@@ -50,7 +50,10 @@ impl State {
             ReadRequest::Get { path, .. } => {
                 let slot = self.readable(path, Permissions::READ, caller)?;
                 budget.take(self.tree.data_length(slot))?;
-                Ok(ReadResult::Data { data: self.tree.data(slot), stat: self.tree.stat(slot) })
+                Ok(ReadResult::Data {
+                    data: self.visible_data(slot, caller.identities),
+                    stat: self.tree.stat(slot),
+                })
             }
             ReadRequest::Exists { path, .. } => {
                 if path.contains('\0') {
@@ -138,7 +141,9 @@ impl State {
     ) -> Result<Slot, Error> {
         self.check_imported_path(path, caller.identities)?;
         let slot = self.find(path, path)?;
-        if self.permits(slot, requested, caller.identities) && !self.hides_role(path, caller.identities) {
+        let is_hidden =
+            self.hides_role(path, caller.identities) || self.hides_revision(path, caller.identities);
+        if !is_hidden && self.permits(slot, requested, caller.identities) {
             Ok(slot)
         } else {
             Err(at(ErrorKind::NoAuth, path))
@@ -189,7 +194,8 @@ impl State {
                 more = true;
                 break;
             }
-            let data: Option<Bytes> = if with_data && is_shown { self.tree.data(slot) } else { None };
+            let data: Option<Bytes> =
+                if with_data && is_shown { self.visible_data(slot, caller.identities) } else { None };
             let stat = (with_stat && (is_shown || is_traversable)).then(|| self.tree.stat(slot));
             let name = self.tree.node(slot).name();
             budget.take(child_bytes + name.len() + length)?;

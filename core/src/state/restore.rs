@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::State;
+use crate::access::accounts::{TOKENS, USERS};
+use crate::access::acl::Identity;
 use crate::cluster::version as cluster_version;
 use crate::cluster::{ClusterRecord, Indexes};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
@@ -32,9 +34,6 @@ const ZXID_JUMP: u64 = 1 << 40;
 /// whose snapshot this cluster was restored from, directly or indirectly. Each restore adds one or two ids,
 /// and the oldest ids are dropped first.
 const ANCESTORS_MAX: usize = 32;
-
-/// How far a restore moves the start of each lock-delay into the future: a year, in milliseconds.
-const DELAY_POSTPONED_MS: i64 = 365 * 24 * 3_600_000;
 
 impl State {
     /// Returns the zxid at which a restored cluster began, and the time of its first write if there has been one.
@@ -67,7 +66,7 @@ impl State {
             self.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
         }
         self.zxid = first_zxid(self.zxid, self.time, now);
-        self.restore_keys(now.max(self.time));
+        self.restore_keys();
         // Empty the change log through normal eviction, so that ACLs referenced only by changes are released.
         let bytes_max = std::mem::take(&mut self.settings.change_log_bytes);
         self.trim_change_log();
@@ -103,21 +102,44 @@ impl State {
         self
     }
 
-    /// Gives every key the new cluster's first zxid, so that its `ModifyIndex` equals the index of a query for
-    /// it, and makes every lock-delay run in full once the new cluster has a leader.
-    ///
-    /// A holder cannot learn of its loss before then, and that time is not known yet. So the delay's start moves
-    /// far ahead, and it ends when the leader's timer for its TTL node does.
-    fn restore_keys(&mut self, now: Timestamp) {
+    /// Takes over from a `later` state of the same cluster what a restore must not undo. Credentials that were revoked stay
+    /// so, and no sequence number or version is handed out a second time.
+    pub fn keep_irreversible_changes(&mut self, later: &State) {
+        for slot in Vec::from_iter(self.tree.occupied()) {
+            let Some(last) = later.tree.lookup(&self.tree.path(slot)).map(|slot| later.tree.node(slot))
+            else {
+                continue;
+            };
+            let node = self.tree.node_mut(slot);
+            node.creates = node.creates.max(last.creates);
+            // The last version stood for other data, so this data needs the next one.
+            let after = |own: i32, last: i32| if last > own { last.saturating_add(1) } else { own };
+            node.version = after(node.version, last.version);
+            node.aversion = after(node.aversion, last.aversion);
+            self.tree.reindex(slot);
+        }
+        self.start_clean();
+
+        let header = EntryHeader { time: self.time, entropy: [0; 16] };
+        let parents = [TOKENS, USERS].into_iter().filter_map(|path| self.tree.lookup(path));
+        let credentials = parents.flat_map(|parent| self.tree.children(parent, None));
+        for path in Vec::from_iter(credentials.map(|slot| self.tree.path(slot))) {
+            let operation = match later.system_node(&path) {
+                None => Operation::Delete { path, version: -1 },
+                Some(last) if self.system_node(&path) == Some(last) => continue,
+                Some((hash, _)) => Operation::SetData { path, data: Some(hash.to_vec().into()), version: -1 },
+            };
+            let identities = [Identity::superuser()].into();
+            self.apply(&header, &Command { origin: Origin::Internal, identities, operation });
+        }
+    }
+
+    /// Gives every key the new cluster's first zxid, so that its `ModifyIndex` equals the index of a query for it.
+    fn restore_keys(&mut self) {
         let Some(root) = self.tree.lookup(layout::ROOT) else { return };
         for slot in Vec::from_iter(self.tree.descendants(root)) {
-            let is_key = self.tree.data_ref(slot).is_some();
-            let is_delay = self.tree.node(slot).name() == layout::DELAY;
-            let node = self.tree.node_mut(slot);
-            if is_delay {
-                node.ctime = Timestamp(now.0.saturating_add(DELAY_POSTPONED_MS));
-            } else if is_key {
-                node.mzxid = self.zxid;
+            if self.tree.data_ref(slot).is_some() {
+                self.tree.node_mut(slot).mzxid = self.zxid;
             }
         }
     }

@@ -12,7 +12,7 @@ use encoding_rs::UTF_8;
 use thiserror::Error;
 
 pub use self::host_port::HostPort;
-pub use self::secrets::without_tokens;
+pub use self::secrets::{without_tokens, without_value};
 
 /// Returns whether a character can move the cursor, start a line or reorder the text around it: a C0 or C1
 /// control, a Unicode line or paragraph separator, or a bidirectional control.

@@ -50,3 +50,13 @@ fn a_jwt_with_indented_json_is_hidden() {
 fn a_jwt_whose_first_claim_starts_with_a_digit_is_hidden() {
     assert_eq!(without_tokens("eyJhbGci.eyIyZmEi.c2ln"), "eyJ…");
 }
+
+/// Removes the rejected value from a message of serde, because it may be a secret in the wrong place.
+pub fn without_value(message: &str) -> Cow<'_, str> {
+    match message.split_once(": ").zip(message.rsplit_once(", expected ")) {
+        Some(((problem @ ("invalid type" | "invalid value"), _), (_, expected))) => {
+            format!("{problem}, expected {expected}").into()
+        }
+        _ => message.into(),
+    }
+}

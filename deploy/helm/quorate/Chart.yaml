@@ -2,6 +2,6 @@ apiVersion: v2
 name: quorate
 description: A coordination service with locks, watches and a service registry
 type: application
-version: 0.9.1
-appVersion: 0.9.1
+version: 0.10.0
+appVersion: 0.10.0
 kubeVersion: ">=1.27.0-0"

@@ -13,6 +13,8 @@ allowFewerThanThree: false
 # cluster_name defaults to the release name, and cannot be changed after installation.
 settings:
   admin_access: roles
+  # Only the NetworkPolicy protects the peer port. Set this to required if your network plugin enforces no policies.
+  peer_tls: "off"
 
 # Whether a new cluster's clients need a role for every path (deny), or only for paths that a role restricts (allow).
 # Change it later with `quorate policy set`.

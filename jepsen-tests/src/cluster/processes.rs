@@ -48,6 +48,12 @@ impl Cluster {
             arguments.extend(["--join".into(), "true".into()]);
         }
         arguments.extend(self.flags.iter().cloned());
+        // Most runs are not about access, and their network is private.
+        for (flag, value) in [("--admin-access", "anyone"), ("--peer-tls", "off")] {
+            if !arguments.iter().any(|argument| argument.starts_with(flag)) {
+                arguments.extend([flag.into(), value.into()]);
+            }
+        }
         let program = match member.build {
             Build::Current => self.binaries.quorated.clone(),
             Build::Released => Released::find()?.quorated.clone(),

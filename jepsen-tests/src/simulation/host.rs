@@ -470,14 +470,14 @@ impl Boot {
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
         let links = components.backend.links.clone();
-        let (replica, clients) = (components.replica.clone(), Some(components.backend.coordinator.clone()));
+        let (replica, coordinator) = (components.replica.clone(), components.backend.coordinator.clone());
         *slot.lock() = Some(components);
         let serve = async {
-            until_servable(&replica, &platform.switch).await;
+            until_servable(&replica, &coordinator, &platform.switch).await;
             shared.network.listen(Endpoint {
                 incarnation: incarnation.clone(),
                 peers: platform.switch.clone(),
-                clients,
+                clients: Some(coordinator),
             });
             shared.network.trace.note(format_args!("open {node}"));
             if let Some(components) = &mut *slot.lock() {

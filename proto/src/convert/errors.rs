@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_decides_on_a_cause_only_if_the_member_sends_none() {
+    fn the_text_never_decides_on_a_cause() {
         let received = |cause: i32, text: &str| {
             let sent = v1::ErrorDetail { cause, ..Error::new(ErrorKind::AuthFailed, text).into() };
             ErrorCause::of(&sent.try_into().expect("a valid error"))
@@ -202,7 +202,7 @@ mod tests {
         );
         assert_eq!(received(v1::ErrorCause::Other.into(), "a password is required"), ErrorCause::Other);
         assert_eq!(received(99, "the token was revoked"), ErrorCause::Other);
-        assert_eq!(received(0, "wrong user name or password"), ErrorCause::CredentialInvalid);
+        assert_eq!(received(0, "wrong user name or password"), ErrorCause::Other);
     }
 
     #[test]

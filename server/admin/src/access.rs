@@ -10,10 +10,10 @@ use bytes::Bytes;
 use quorate_core::access::accounts::{self, TOKENS, Token, USERS};
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::access::policy::{self, Policy};
-use quorate_core::access::roles::Role;
+use quorate_core::access::roles::{self, Line, Role};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
-use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
 use quorate_core::operations::reply::{Child, ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::names::check_range;
@@ -119,13 +119,30 @@ impl AccessAdmin {
         self.write(caller, Operation::SetData { path, data, version: -1 }).await.map_err(about("user", name))
     }
 
-    /// Removes a user.
+    /// Removes a user together with its roles, which a later user of the same name would otherwise get.
     ///
     /// # Errors
     /// `NoNode` if there is no such user.
     pub async fn remove_user(&self, caller: &[Identity], name: &str) -> Result<Zxid, Error> {
-        let delete = Operation::Delete { path: user_path(name)?, version: -1 };
-        self.write(caller, delete).await.map_err(about("user", name))
+        let delete = MultiOperation::Delete { path: user_path(name)?, version: -1 };
+        let grant = Line::Holder(Identity { scheme: accounts::USER.into(), id: name.into() });
+        loop {
+            self.require_admin(caller).await?;
+            let mut roles = self.list(roles::ROOT).await?;
+            // The caller may be removing itself, and needs the role admin for each earlier operation.
+            roles.sort_by_key(|role| role.name == Role::Admin.name());
+            let revocations = roles.into_iter().filter_map(|role| without_line(role, &grant));
+            let operation = Operation::Multi([delete.clone()].into_iter().chain(revocations).collect());
+            // `write` would reject the transaction, because for clients each deletion of an account must stand alone.
+            let writes = self.coordinator.writes();
+            let reply = writes.call(writes.next_ticket(), caller.to_vec(), operation, None, None).await?;
+            match reply.result {
+                Ok(_) => return Ok(reply.zxid),
+                // A role has changed meanwhile.
+                Err(error) if error.kind == ErrorKind::BadVersion => {}
+                Err(error) => return Err(about("user", name)(Error { operation: None, ..error })),
+            }
+        }
     }
 
     /// Returns each user's name, and the time at which the user's password was set.
@@ -252,4 +269,14 @@ fn about(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
         ErrorKind::NoNode | ErrorKind::NodeExists => Error::new(error.kind, format!("{kind} {name}")),
         _ => error,
     }
+}
+
+/// Returns the write that removes `line` from a role, or `None` if the role lacks it. Comments stay.
+fn without_line(role: Child, line: &Line) -> Option<MultiOperation> {
+    let text = String::from_utf8_lossy(role.data.as_deref()?);
+    let (removed, kept): (Vec<_>, Vec<_>) =
+        text.lines().partition(|own| own.trim().parse().as_ref() == Ok(line));
+    let path = format!("{}/{}", roles::ROOT, role.name);
+    let data = Some(kept.join("\n").into());
+    (!removed.is_empty()).then_some(MultiOperation::SetData { path, data, version: role.stat?.version })
 }

@@ -31,11 +31,6 @@ impl Acceptors {
             Certificates::load(files, uses(config), CertificateMetrics::new(metrics), environment.clone())
         };
         let certificates = tls.files.clone().map(load).transpose()?;
-        if tls.clients == TlsMode::Required && config.zookeeper_listen.is_some() {
-            tracing::warn!(
-                "zookeeper_listen accepts plaintext although client_tls = \"required\"; use zookeeper_tls_listen instead"
-            );
-        }
         Ok(Acceptors {
             certificates,
             rejections: RejectedConnections::new(metrics),

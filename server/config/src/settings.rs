@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use quorate_core::text::decode;
+use quorate_core::text::{decode, without_value};
 use quorate_transport::security::cipher_suites::TlsVersion;
 use quorate_transport::security::key_store::StorePasswords;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
@@ -90,7 +90,7 @@ settings! {
     /// Address to listen on for gRPC clients.
     client_listen: String,
     /// Accept gRPC clients on client_listen. If false, gRPC is served only on the local admin socket.
-    /// Default: true.
+    /// Default: true, unless that would bypass zookeeper_required_auth.
     #[arg(value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true")]
     grpc_clients: bool,
     /// Address to listen on for other members.
@@ -307,7 +307,11 @@ impl Settings {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let key = before.rsplit('\n').next().and_then(|line| line.split_once('='));
             let key = key.map(|(key, _)| format!(", {}", key.trim())).unwrap_or_default();
-            malformed(format!("line {}{key}: {}", before.matches('\n').count() + 1, error.message()))
+            malformed(format!(
+                "line {}{key}: {}",
+                before.matches('\n').count() + 1,
+                without_value(error.message())
+            ))
         })
     }
 }

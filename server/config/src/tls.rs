@@ -11,6 +11,9 @@ use quorate_transport::security::{ClientAuth, TlsMode, identity};
 use super::error::invalid;
 use super::{ConfigError, Settings};
 
+const CLOSED: &str =
+    "requires grpc_clients = true, which is not the default if zookeeper_required_auth could be bypassed";
+
 /// The TLS configuration of all ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
@@ -94,7 +97,7 @@ impl Settings {
         let mut tls = Tls {
             files: None,
             clients: self.client_tls.unwrap_or_default(),
-            accepts_clients: self.grpc_clients.unwrap_or(true),
+            accepts_clients: self.accepts_grpc_clients(),
             members: self.peer_tls.unwrap_or_default(),
             http: self.http_tls.unwrap_or_default(),
             member_names: member_names.or_common_names(self.zoo_cfg_hosts.clone().unwrap_or_default()),
@@ -203,10 +206,10 @@ impl Settings {
             return Err(invalid("tls_link_cas", reason));
         }
         if self.consul_listen.is_some() && !tls.accepts_clients {
-            return Err(invalid("consul_listen", "requires grpc_clients = true"));
+            return Err(invalid("consul_listen", CLOSED));
         }
         if self.console_listen.is_some() && !tls.accepts_clients {
-            return Err(invalid("console_listen", "requires grpc_clients = true"));
+            return Err(invalid("console_listen", CLOSED));
         }
         Ok(())
     }

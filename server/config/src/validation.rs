@@ -22,6 +22,7 @@ impl Settings {
     /// Returns [`ConfigError::Invalid`] for the first key that is missing or invalid.
     pub fn into_config(self) -> Result<Config, ConfigError> {
         let security_settings = self.security_settings();
+        let exposure = self.exposure();
         let peers = self.peers()?;
         let member = self.member(&peers)?;
         self.check_paths()?;
@@ -75,6 +76,7 @@ impl Settings {
                 .filter(|_| initial_access.admin_password.is_none()),
             initial_access,
             security_settings,
+            exposure,
             audit_reads: self.audit_reads.unwrap_or(false),
             audit_log: self.audit_log.map(|path| (path, self.audit_log_mb.unwrap_or(1024).max(1) << 20)),
         })
@@ -84,7 +86,7 @@ impl Settings {
     fn limits(&self) -> Result<Limits, ConfigError> {
         let limits = Limits {
             check_targets: self.check_targets()?,
-            requires_roles: self.admin_access == Some(AdminAccess::Roles),
+            requires_roles: self.admin_access.unwrap_or_default() == AdminAccess::Roles,
             session_timeout_min_ms: self.session_timeout_min_ms.unwrap_or(4_000),
             session_timeout_max_ms: self.session_timeout_max_ms.unwrap_or(40_000),
             znode_bytes: self.znode_bytes.unwrap_or(1 << 20),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_core::text::without_value;
 use quorate_transport::security::key_store::StorePasswords;
 use serde::Deserialize;
 
@@ -49,8 +50,7 @@ impl Settings {
     /// Converts the keys of a settings file, including the table. An error has the form `KEY: REASON`.
     pub fn from_keys(mut keys: toml::Table) -> Result<Settings, String> {
         let table = keys.remove(NAME).map(toml::Value::try_into::<Table>).transpose();
-        let table =
-            table.map_err(|error| format!("{NAME}: {}", error.to_string().trim().replace('\n', " ")))?;
+        let table = table.map_err(|error| format!("{NAME}: {}", without_value(error.message())))?;
         let mut settings = Settings::default();
         for (key, mut value) in keys {
             if is_tls_switch(&key, &value) {
@@ -62,7 +62,8 @@ impl Settings {
                 value = items.join(",").into();
             }
             let parsed = toml::Table::from_iter([(key.clone(), value)]).try_into();
-            settings = settings.or(parsed.map_err(|error| format!("{key}: {}", error.message()))?);
+            settings =
+                settings.or(parsed.map_err(|error| format!("{key}: {}", without_value(error.message())))?);
         }
         let Some(Table { static_port, port_unification, hosts, store_passwords }) = table else {
             return Ok(settings);

@@ -10,7 +10,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quorate_core::access::roles::Role;
 use quorate_core::id::MemberId;
 use quorate_core::registry::{ServiceName, Status, layout};
 use quorate_core::text::HostPort;
@@ -56,7 +55,7 @@ pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
 
 /// Handles `agent/members`: lists the cluster's members as Consul's servers. Nothing monitors nodes, so all are alive.
 pub async fn members(call: &Call<'_>) -> Result<Response, Failure> {
-    call.components.administration.authorise("status", &call.identities, Role::Reader).await?;
+    call.components.administration.authorise_status("status", &call.identities).await?;
     let suffix =
         if call.flag("wan")? == Some(true) { format!(".{}", call.datacenter()) } else { String::new() };
     let members = call.components.backend.admin.membership.members().into_iter().map(|member| {
@@ -229,15 +228,14 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
 /// date.
 ///
-/// Clients use this endpoint as a health check and send no token. So a caller without the reader role is not
+/// Clients use this endpoint as a health check and send no token. So a caller that may not see the status is not
 /// rejected, but gets the leader's name instead of its address.
 pub async fn leader(call: &Call<'_>) -> Response {
     let coordinator = call.coordinator();
     let leader = timeout(LEADER_WAIT, confirmed_leader(call)).await.ok().flatten();
     let members = call.components.backend.admin.membership.members();
     let leader = members.into_iter().find(|member| Some(member.id) == leader);
-    let is_reader = !coordinator.authorizer().requires_roles()
-        || coordinator.view().with_state(|state| state.has_role(&call.identities, Role::Reader));
+    let is_reader = coordinator.authorizer().shows_status_to(&call.identities);
     let shown =
         leader.map(|leader| if is_reader { leader.address.peer } else { format!("member-{}", leader.id) });
     Json(shown.unwrap_or_default()).into_response()
@@ -262,7 +260,7 @@ async fn confirmed_leader(call: &Call<'_>) -> Option<MemberId> {
 
 /// Handles `status/peers`: the peer addresses of the voters.
 pub async fn peers(call: &Call<'_>) -> Result<Response, Failure> {
-    call.components.administration.authorise("status", &call.identities, Role::Reader).await?;
+    call.components.administration.authorise_status("status", &call.identities).await?;
     let voters =
         call.components.backend.admin.membership.members().into_iter().filter(|member| member.is_voter);
     Ok(Json(voters.map(|member| member.address.peer).collect::<Vec<_>>()).into_response())

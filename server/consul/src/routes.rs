@@ -260,7 +260,10 @@ async fn serve(
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
     let (method, name) = (head.method.clone(), &*String::from_utf8_lossy(key));
-    let remote = caller.address.filter(|_| matches!(endpoint, Endpoint::Store(_)));
+    // Sessions belong to the client's own address, and a check may do more there.
+    let needs_client =
+        matches!(endpoint, Endpoint::Store(_) | Endpoint::Write(Write::Register | Write::RegisterCheck));
+    let remote = caller.address.filter(|_| needs_client);
     let forwarded =
         remote.and_then(|remote| node::forwarded_identity(&shared.settings, remote.ip(), &head.headers));
     caller.is_upkeep = match endpoint {
@@ -277,6 +280,7 @@ async fn serve(
         return Err(Failure::invalid("filter is not supported on this route"));
     }
     // Writes are boxed, so that their large futures do not add to the memory of every blocking query.
+    call.identities.extend(forwarded);
     match endpoint {
         Endpoint::Read(endpoint) => retry_transient(|| read(&call, endpoint, name)).await,
         Endpoint::Write(endpoint) => {
@@ -293,9 +297,6 @@ async fn serve(
         }
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
-            if let Some(client) = forwarded {
-                call.identities.push(client);
-            }
             retry_transient(|| store(&call, endpoint, &method, key, &body)).await
         }
     }

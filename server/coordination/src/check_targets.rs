@@ -7,13 +7,17 @@
 //!
 //! The prober validates the address when it connects, after DNS resolution, because instances can also be
 //! written as plain znodes. The `Registry` service also rejects a forbidden address at registration.
+//!
+//! Without such a list, a check may change nothing on a host other than its client's: there it only gets GET and HEAD.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use quorate_core::access::acl::Identity;
 use quorate_core::access::network::Network;
 use quorate_core::error::Error;
-use quorate_core::registry::Instance;
+use quorate_core::kv::session::client_address;
+use quorate_core::registry::{HealthCheck, HttpProbe, Instance, Probe};
 
 /// The IPv6 address of the EC2 instance metadata service. It is not link-local, so it needs its own rule.
 const METADATA_SERVICE: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
@@ -78,6 +82,58 @@ impl CheckTargets {
                 _ => Ok(()),
             }
         })
+    }
+
+    /// Returns whether a check may send `request` to a host that has not asked for it.
+    pub fn allow_anywhere(&self, request: &HttpProbe) -> bool {
+        matches!(self, CheckTargets::Networks(_)) || matches!(request.method.as_str(), "" | "GET" | "HEAD")
+    }
+
+    /// Rejects a check that could change something on another host than that of the caller with these `identities`.
+    /// The checks of the `stored` record were accepted before, so any client may update their states.
+    ///
+    /// # Errors
+    /// `BadArguments`, naming the field.
+    pub(crate) fn check_requests(
+        &self,
+        instance: &Instance,
+        stored: impl Fn() -> Option<Instance>,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let is_callers = |host: &str| {
+            let caller = client_address(identities).and_then(|caller| caller.id.parse::<IpAddr>().ok());
+            let Some(caller) = caller.map(|caller| caller.to_canonical()) else { return false };
+            match host.parse::<IpAddr>().map(|host| host.to_canonical()) {
+                Ok(host) => host == caller || (host.is_loopback() && caller.is_loopback()),
+                // Any other name can resolve to another host later.
+                Err(_) => host == "localhost" && caller.is_loopback(),
+            }
+        };
+        for request in self.restricted_requests(instance) {
+            let (host, _, HttpProbe { method, .. }) = &request;
+            if !is_callers(host)
+                && !stored().is_some_and(|stored| self.restricted_requests(&stored).contains(&request))
+            {
+                return Err(Error::bad_arguments(format!(
+                    "instance.checks.http.method: {method} is allowed only to the caller's own IP address, not to {host}; \
+                     use GET or HEAD, or ask an operator to register the instance or to set check_targets"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the host, the port and the request of each check that is not allowed anywhere.
+    fn restricted_requests(&self, instance: &Instance) -> Vec<(String, Option<u16>, HttpProbe)> {
+        let request = |check: HealthCheck| {
+            let port = check.port_number.or_else(|| instance.port(&check.port));
+            let host = if check.host.is_empty() { instance.address.clone() } else { check.host };
+            match check.probe {
+                Probe::Http(request) if !self.allow_anywhere(&request) => Some((host, port, request)),
+                _ => None,
+            }
+        };
+        instance.checks().into_iter().filter_map(request).collect()
     }
 
     fn is_none(&self) -> bool {

@@ -46,6 +46,22 @@ impl Administration {
         checked
     }
 
+    /// Checks that the caller may see the members and their state. Returns whether it also has the role `reader`.
+    ///
+    /// # Errors
+    /// `NoAuth` if the cluster denies by default, and the caller lacks that role.
+    pub async fn authorise_status(
+        &self,
+        operation: &'static str,
+        identities: &[Identity],
+    ) -> Result<bool, Error> {
+        let authorizer = self.coordinator.authorizer();
+        if authorizer.acts_as(Role::Reader, identities) || !authorizer.shows_status_to(identities) {
+            return self.authorise(operation, identities, Role::Reader).await.map(|()| true);
+        }
+        authorizer.wait_policy_known().await.map(|()| false)
+    }
+
     /// Like [`Administration::authorise`], but lets a team's member without `role` see what is the team's.
     ///
     /// # Errors
@@ -100,10 +116,10 @@ impl Administration {
         if self.coordinator.view().with_state(|state| state.has_role(identities, role)) {
             return Ok(());
         }
+        let role = role.name();
         let detail = format!(
-            "this operation needs the role {}; to grant it, run: quorate role grant {} SCHEME:ID",
-            role.name(),
-            role.name()
+            "this operation needs the role {role}; an admin can grant it, and so can this command on a member's host: \
+             quorate --endpoints unix:DATA_DIR/admin.sock role grant {role} SCHEME:ID"
         );
         Err(Error::new(ErrorKind::NoAuth, detail))
     }

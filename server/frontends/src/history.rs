@@ -6,7 +6,7 @@ use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::id::{Position, Zxid};
 use quorate_core::tree::path::is_within;
-use quorate_core::watches::change::Change;
+use quorate_core::watches::change::{Change, Value};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -47,10 +47,13 @@ pub async fn read(coordinator: &Coordinator, identities: &[Identity], query: Que
         coordinator.view().with_state(|state| {
             let Some((first, changes)) = state.changes_before(position, is_selected) else { return };
             page.next = Some(first);
-            for change in changes.into_iter().rev() {
+            for mut change in changes.into_iter().rev() {
                 let may_read = state.roles_permit_read(&change.path, identities)
                     && acl::permits(&change.acl, Permissions::READ, identities)
                     && !state.acl_hides_change(&change, identities);
+                if may_read && state.hides_value_of(&change, identities) {
+                    change.value = Value::NotKept;
+                }
                 page.has_denied |= !may_read;
                 page.changes.extend(may_read.then_some(change));
             }

@@ -36,7 +36,9 @@ impl AccessService {
         &self.context.administration.access
     }
 
-    fn describe(&self, policy: Policy) -> Response<v1::AccessPolicyResponse> {
+    /// Describes the policy that is in force on this member, whose configuration may be stricter than the stored one.
+    fn describe(&self, mut policy: Policy) -> Response<v1::AccessPolicyResponse> {
+        policy.has_admin_roles |= self.context.coordinator.limits().requires_roles;
         Response::new(v1::AccessPolicyResponse {
             policy: policy.entries().into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
             member_settings: self.admin().member_settings.to_vec(),
@@ -97,7 +99,12 @@ impl v1::access_server::Access for AccessService {
                 v1::AccessDecision { permission: name.into(), allowed, reason }
             })
         });
-        Ok(Response::new(v1::CheckAccessResponse { decisions: decisions.into() }))
+        let access = coordinator.authorizer().access();
+        Ok(Response::new(v1::CheckAccessResponse {
+            decisions: decisions.into(),
+            is_public: access.permits_read(&path, &[]),
+            is_subtree_public: access.is_subtree_public(&path),
+        }))
     }
 
     async fn add_user(&self, request: Request<v1::UserPasswordRequest>) -> Changed {

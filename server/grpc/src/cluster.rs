@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
 use super::large_responses::Streamed;
+use super::public_status;
 
 /// How long `Reconcile` waits for a new voter to serve. Clients retry a call that takes a few seconds, and would
 /// never learn of its step.
@@ -74,17 +75,32 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        self.context.authorise("status", request, Role::Reader).await?;
+        let (_, identities) = self.context.open(request, |_| &[])?;
+        let is_reader =
+            self.context.administration.authorise_status("status", &identities).await.map_err(to_status)?;
         self.backend.monitor.refresh_file_gauges();
-        Ok(Response::new(self.backend.monitor.status()))
+        let mut status = self.backend.monitor.status();
+        if !is_reader {
+            public_status::reduce(&mut status);
+        }
+        Ok(Response::new(status))
     }
 
     async fn health(
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        let (message, identities) = self.context.authorise("health", request, Role::Reader).await?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        // A probe writes to the log.
+        if message.probe {
+            self.context.require_role("health", &identities, Role::Reader).await?;
+        }
+        let is_reader =
+            self.context.administration.authorise_status("health", &identities).await.map_err(to_status)?;
         let mut response = self.backend.monitor.check_health(message.probe).await;
+        if !is_reader {
+            public_status::reduce_health(&mut response);
+        }
         if message.probe && self.context.coordinator.authorizer().acts_as(Role::Operator, &identities) {
             self.backend.monitor.check_contents(self.context.discovery.directory(), &mut response).await;
         }

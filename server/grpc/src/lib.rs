@@ -37,6 +37,7 @@ pub mod locks;
 pub mod observe;
 pub mod peer_port;
 pub mod prober;
+mod public_status;
 mod reflection;
 pub mod registry;
 pub mod reject;

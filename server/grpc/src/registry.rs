@@ -235,7 +235,8 @@ impl v1::registry_server::Registry for RegistryService {
                 instance.checks.clear();
                 instance.check = None;
             }
-        } else if message.with_check_results {
+        }
+        if message.with_check_results {
             for (instance, results) in
                 instances.iter_mut().zip(self.context.discovery.checks().results.of(&name, &visible).await)
             {

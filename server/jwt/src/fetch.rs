@@ -80,7 +80,10 @@ async fn send(url: &Uri, settings: &IssuerSettings) -> Result<Vec<u8>, Failure> 
         .build()?;
     let mut request =
         client.get(url.to_string()).header(ACCEPT, "application/json, application/jwk-set+json");
-    if let Some(path) = settings.token_file.clone() {
+    // A discovery document may name any host, which must not get the token.
+    let configured = parse_url(&settings.url())?;
+    let is_configured = (url.scheme(), url.authority()) == (configured.scheme(), configured.authority());
+    if let Some(path) = settings.token_file.clone().filter(|_| is_configured) {
         request = request.bearer_auth(blocking_io(move || read_text(&path)).await?.trim());
     }
     let mut response = request.send().await?;

@@ -9,6 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use crate::privacy;
+
 /// The lock file's name.
 pub const LOCK: &str = "LOCK";
 /// The directory that mkfs creates on a new file system.
@@ -124,8 +126,8 @@ impl DataDirLock {
     }
 }
 
-/// Locks the data directory for this process. Creates it with mode 0700 if it does not exist. An existing lock
-/// file is not written to.
+/// Locks the data directory for this process. Creates it if it does not exist, and keeps other users out of it. An
+/// existing lock file is not written to.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     make(path).map_err(|error| with_owner(error, path)).map_err(DataDirError::io("create", path))?;
     let lock = path.join(LOCK);
@@ -142,6 +144,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
         Err(TryLockError::WouldBlock) => return Err(DataDirError::locked(path, &file)),
         Err(TryLockError::Error(source)) => return Err(DataDirError::io("lock", &lock)(source)),
     }
+    privacy::protect(path).map_err(DataDirError::io("protect", path))?;
     Ok(DataDirLock { path: lock, file, subdirectories: OnceLock::new() })
 }
 
@@ -160,8 +163,8 @@ pub fn lock_shared(directory: &Path) -> Result<Option<fs::File>, DataDirError> {
     }
 }
 
-/// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
-/// existing directory keeps its mode, and parent directories get the default mode.
+/// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data.
+/// Parent directories get the default mode.
 fn make(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -171,25 +174,7 @@ fn make(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
-
-    #[test]
-    fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
-        let mode =
-            |path: &Path| fs::metadata(path).expect("the directory exists").permissions().mode() & 0o777;
-        let directory = tempfile::tempdir().expect("a directory");
-        let (above, existing) = (directory.path().join("above"), directory.path().join("standing"));
-        let new = above.join("data");
-        drop(lock_data_dir(&new).expect("the directory is not locked"));
-        assert_eq!(mode(&new), 0o700);
-        assert_ne!(mode(&above), 0o700);
-        fs::create_dir(&existing).expect("the directory is created");
-        fs::set_permissions(&existing, fs::Permissions::from_mode(0o750)).expect("set");
-        drop(lock_data_dir(&existing).expect("the directory is not locked"));
-        assert_eq!(mode(&existing), 0o750);
-    }
 
     #[test]
     fn a_directory_that_was_replaced_fails_verification() {

@@ -19,6 +19,7 @@ pub mod data_dir;
 pub mod files;
 pub mod log_store;
 pub mod owner_file;
+mod privacy;
 pub mod raft_runtime;
 pub mod record_scan;
 pub mod scratch;

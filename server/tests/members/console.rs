@@ -43,8 +43,12 @@ pub struct Member {
 
 pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
     let (clients, console) = (free_port(), free_port());
-    let mut settings =
-        Settings { client_listen: listen(clients), console_listen: listen(console), ..Settings::default() };
+    let mut settings = Settings {
+        client_listen: listen(clients),
+        console_listen: listen(console),
+        admin_access: Some(AdminAccess::Anyone),
+        ..Settings::default()
+    };
     change(&mut settings);
     Member { clients, console, _running: InProcess::start(settings).await }
 }

@@ -101,8 +101,8 @@ fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),
         row("Cluster/ListSubtreeQuotas", Nothing, message!(ListSubtreeQuotasRequest, path: "/closed")),
-        row("Cluster/Status", Role("reader"), ()),
-        row("Cluster/Health", Role("reader"), ()),
+        row("Cluster/Status", Nothing, ()),
+        row("Cluster/Health", Nothing, ()),
         row("Cluster/Digest", Role("reader"), ()),
         row("Cluster/ListQuotas", Role("reader"), ()),
         row("Cluster/ListXdsClients", Role("reader"), ()),

@@ -8,7 +8,7 @@ use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
     self, Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
 };
-use quorate_transport::security::{AdminAccess, TlsMode};
+use quorate_transport::security::TlsMode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -57,7 +57,6 @@ pub async fn start() -> Member {
         tls_certificate: Some(write("own.pem", &own.certificate)),
         tls_key: Some(write("own-key.pem", &own.key)),
         tls_client_ca: Some(write("ca.pem", &trusted_ca.certificate)),
-        admin_access: Some(AdminAccess::Roles),
         audit_log: Some(directory.path().join("audit.log")),
         ..Settings::default()
     };

@@ -120,6 +120,8 @@ impl Member {
         let listen = [first, first + 1, first + 2].map(address);
         command.arg("serve").args(member_flags(id.into(), &data.path().join("data"), listen));
         command.args(["--zookeeper-listen", &address(first + 3)]);
+        // Most tests are not about access. A flag overrides this.
+        command.env("QUORATE_ADMIN_ACCESS", "anyone");
         for (flag, value) in extra {
             let value = value.replace("TLS_PORT", &(first + 4).to_string());
             command.args([flag, value.as_str()]);

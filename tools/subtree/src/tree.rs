@@ -84,6 +84,11 @@ impl StateTree {
         StateTree { deleting: deleting.map(|session| session.id.session).collect(), state }
     }
 
+    /// Returns the state.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
     fn wrap(&self, mut image: NodeImage) -> Node {
         if matches!(image.kind, NodeKind::Ephemeral(owner) if self.deleting.contains(&owner)) {
             image.data = Some(Bytes::from_static(DELETES_KEY));

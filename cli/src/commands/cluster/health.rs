@@ -3,8 +3,7 @@
 //! The CLI calls the `Health` RPC on all endpoints concurrently, and uses the first response from a member
 //! that is still in the cluster and has a quorum. If that response lacks the status of some members, the CLI
 //! queries them at their client addresses and evaluates the cluster's health itself. These direct queries
-//! distinguish a partitioned member from one that is down, and also work with releases that have no `Health`
-//! RPC.
+//! distinguish a partitioned member from one that is down.
 
 use std::time::Duration;
 
@@ -76,7 +75,7 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         evaluate(&mut health);
     }
     if depth == Depth::Probes && !is_evaluated && health.has_quorum {
-        probe_from_here(context, &mut health).await;
+        probe_from_here(context, &mut health).await?;
     }
     for (endpoint, status) in &endpoints {
         if let Some(finding) = endpoint_finding(&health, endpoint, status) {
@@ -201,14 +200,19 @@ async fn add_direct_statuses(
     join_all(requests).await.contains(&true)
 }
 
-/// Runs the active health checks from the CLI, for members whose release has no `Health` RPC. It tests a
+/// Runs the active health checks from the CLI, if no member has completed the `Health` RPC. It tests a
 /// write, compares the members' state digests, and fetches the state of the links to remote clusters.
-async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) {
+async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) -> Outcome {
     let request = v1::DigestRequest { verify: false };
     let compared = context.api.admin.digest(request);
-    if let Ok(Ok(compared)) = timeout(HEALTH_TIMEOUT, compared).await {
-        health.digests = compared.digests;
-        health.links = links(context).await;
+    match timeout(HEALTH_TIMEOUT, compared).await {
+        Ok(Ok(compared)) => {
+            health.digests = compared.digests;
+            health.links = links(context).await;
+        }
+        // A denial says nothing about the cluster's health.
+        Ok(Err(error)) if error.kind() == ErrorKind::NoAuth => return Err(error.into()),
+        Ok(Err(_)) | Err(_) => {}
     }
     evaluate(health);
     if health.digests.is_empty() {
@@ -216,10 +220,11 @@ async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse)
         let remedy = "check the leader's disk and log, and the network between the members";
         add_finding(health, Finding::new(Severity::Critical, Cause::Unknown, what, remedy));
     }
+    Ok(())
 }
 
-/// Returns the health of this cluster's links to remote clusters. The list is empty if the members' release
-/// does not support links, or if the caller may not list them.
+/// Returns the health of this cluster's links to remote clusters. The list is empty if the caller
+/// may not list them.
 async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
     let response = context.api.call(Call::Read, LinksClient::list, &request).await;

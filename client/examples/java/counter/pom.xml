@@ -35,7 +35,7 @@
     <dependency>
       <groupId>quorate</groupId>
       <artifactId>quorate-client</artifactId>
-      <version>0.9.1</version>
+      <version>0.10.0</version>
     </dependency>
     <dependency>
       <groupId>org.junit.jupiter</groupId>

@@ -140,9 +140,8 @@ impl State {
         let (LockChange::Acquire(id) | LockChange::Release(id)) = change else { return Ok(None) };
         let is_live = self.authorize_kv_session(id, identities)?.is_some();
         let holder = self.tree.lookup(path).and_then(|slot| self.key_holder(slot));
-        let is_delayed = self.tree.lookup(&path::join(path, DELAY)).map(|slot| self.tree.node(slot)).is_some_and(
-            |delay| matches!(delay.kind(), Kind::Ttl(ttl_ms) if self.time.0 < delay.ctime.0.saturating_add(ttl_ms)),
-        );
+        let is_delayed =
+            self.tree.lookup(&path::join(path, DELAY)).is_some_and(|slot| self.is_delaying(slot));
         Ok(match change {
             _ if holder == Some(id) => None,
             LockChange::Acquire(_) if is_delayed => Some(Conflict::LockDelay),
@@ -150,5 +149,18 @@ impl State {
             LockChange::Acquire(_) if holder.is_none() => None,
             _ => Some(Conflict::HeldBy(holder)),
         })
+    }
+
+    /// Returns whether the lock-delay with the node in `slot` is still running.
+    fn is_delaying(&self, slot: Slot) -> bool {
+        /// The leader removes TTL nodes once a second, which is too seldom for a shorter delay.
+        const TIMED_BY_NODE_MS_MIN: i64 = 1000;
+        let delay = self.tree.node(slot);
+        let Kind::Ttl(ttl_ms) = delay.kind() else { return false };
+        // The leader times the node on its monotonic clock, whereas the cluster's time follows steps of the wall clock.
+        if self.cluster_version().times_lock_delays_by_their_nodes() && ttl_ms >= TIMED_BY_NODE_MS_MIN {
+            return true;
+        }
+        self.time.0 < delay.ctime.0.saturating_add(ttl_ms)
     }
 }

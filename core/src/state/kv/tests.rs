@@ -111,6 +111,19 @@ fn one_transaction_expires_a_session_releases_its_key_and_starts_the_delay() {
 }
 
 #[test]
+fn from_version_9_a_step_of_the_clock_does_not_end_a_lock_delay() {
+    const DAY_MS: i64 = 24 * 3_600_000;
+    for (version, expected) in [(8, DONE), (9, Ok(Err(vec![(0, Conflict::LockDelay)])))] {
+        let mut state = at_version(version);
+        let (first, second) = (open(&mut state), open(&mut state));
+        assert_eq!(write(&mut state, 0, b"k", put(LockChange::Acquire(first))), DONE);
+        let reason = CloseReason::Expired { epoch: AttachEpoch(1) };
+        apply(&mut state, 1000, Operation::CloseSession { session: first.session, reason }).expect("closed");
+        assert_eq!(write(&mut state, DAY_MS, b"k", put(LockChange::Acquire(second))), expected, "{version}");
+    }
+}
+
+#[test]
 fn a_restore_frees_locks_and_raises_every_index() {
     let mut state = at_version(4);
     let session = open(&mut state);

@@ -53,6 +53,8 @@ labels: {{- include "quorate.labels" (list (first .) "quorate" dict) | nindent 2
 {{- /* Returns the members' settings as a JSON object of strings. */ -}}
 {{- define "quorate.settings" -}}
 {{- $settings := dict "cluster_name" .Release.Name "client_listen" "0.0.0.0:7400" "peer_listen" "0.0.0.0:7401" "http_listen" "0.0.0.0:7480" }}
+{{- /* The values of an earlier chart lack this key, and a member does not start without it. */}}
+{{- $_ := set $settings "peer_tls" "off" }}
 {{- if ne (toString (.Values.settings).default_access) "deny" }}
 {{- $_ := set $settings "initial_default_access" ((.Values.settings).default_access | default .Values.defaultAccess | default "deny") }}
 {{- end }}

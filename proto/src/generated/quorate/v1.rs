@@ -521,7 +521,7 @@ impl ErrorKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErrorCause {
-    /// The member is older than 0.8.0, and sends no causes.
+    /// Members do not send this value.
     Unspecified = 0,
     /// The kind says all that is known. Treat an unknown cause like this one.
     Other = 1,
@@ -604,6 +604,12 @@ pub struct CheckAccessResponse {
     /// One decision for each permission.
     #[prost(message, repeated, tag = "1")]
     pub decisions: ::prost::alloc::vec::Vec<AccessDecision>,
+    /// Whether the roles and the policy let a client without a credential read the path. ACLs still apply.
+    #[prost(bool, tag = "2")]
+    pub is_public: bool,
+    /// Whether they also let it read everything below the path.
+    #[prost(bool, tag = "3")]
+    pub is_subtree_public: bool,
 }
 /// Whether an identity has one permission on a path.
 #[derive(::serde::Serialize)]
@@ -1291,7 +1297,7 @@ pub mod bulk_client {
         <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
         ///Returns the limits of a bulk write and the imports in progress. Fails if the caller cannot make bulk
-        ///writes: with UNIMPLEMENTED below cluster version 3, and with PERMISSION_DENIED without the role.
+        ///writes: with PERMISSION_DENIED without the role.
         pub async fn describe(
             &mut self,
             request: impl IntoRequest<super::DescribeBulkRequest>,
@@ -1351,7 +1357,7 @@ pub mod bulk_server {
     #[async_trait]
     pub trait Bulk: Send + Sync + 'static {
         ///Returns the limits of a bulk write and the imports in progress. Fails if the caller cannot make bulk
-        ///writes: with UNIMPLEMENTED below cluster version 3, and with PERMISSION_DENIED without the role.
+        ///writes: with PERMISSION_DENIED without the role.
         async fn describe(
             &self,
             request: Request<super::DescribeBulkRequest>,
@@ -1438,7 +1444,7 @@ pub struct TopResponse {
     /// The load on each path prefix. Most requests first.
     #[prost(message, repeated, tag = "3")]
     pub paths: ::prost::alloc::vec::Vec<LoadEntry>,
-    /// The members whose load is missing, because they did not respond or run an older release.
+    /// The members whose load is missing, because they did not respond.
     #[prost(uint64, repeated, tag = "4")]
     pub missing_members: ::prost::alloc::vec::Vec<u64>,
     /// The load of each session, which is named by its id and its client. "(no session)" sums up the other requests.
@@ -1473,7 +1479,7 @@ pub struct ListEventsResponse {
     /// The events, oldest first. One that several members have recorded is listed once.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
-    /// The members whose records are missing, because they did not respond or run an older release.
+    /// The members whose records are missing, because they did not respond.
     #[prost(uint64, repeated, tag = "2")]
     pub missing_members: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1638,7 +1644,7 @@ pub struct ListLocksResponse {
     /// Whether another page follows.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// Always 0. Release 0.5.0 counted here the locks that it hid from operators.
+    /// Always 0.
     #[prost(uint32, tag = "3")]
     pub hidden: u32,
 }
@@ -1940,8 +1946,7 @@ pub struct List {
     /// Register a one-shot child watch with this id, if the read succeeds.
     #[prost(uint64, optional, tag = "6")]
     pub watch_id: ::core::option::Option<u64>,
-    /// A hint to omit the children that have exactly this data. It applies only if `with_data` is the one other option,
-    /// and members up to release 0.5.0 ignore it.
+    /// A hint to omit the children that have exactly this data. It applies only if `with_data` is the one other option.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub except_data: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -2349,19 +2354,22 @@ pub struct StatusResponse {
     /// Whether the responding member can reach a leader that has a quorum.
     #[prost(bool, optional, tag = "23")]
     pub reaches_leader: ::core::option::Option<bool>,
-    /// The member's measurements of its own progress and of its peers. Absent before release 0.3.0.
+    /// The member's measurements of its own progress and of its peers.
     #[prost(message, optional, tag = "24")]
     pub diagnostics: ::core::option::Option<Diagnostics>,
     /// The size of this member's log on disk.
     #[prost(uint64, tag = "25")]
     pub log_bytes: u64,
-    /// A random id that no other cluster has. Empty before cluster version 3.
+    /// A random id that no other cluster has.
     #[prost(string, tag = "26")]
     pub unique_id: ::prost::alloc::string::String,
     /// Whether `cluster_id` is derived from the cluster's name alone, because release 0.1.0 bootstrapped the
     /// cluster. Other clusters may then have the same `cluster_id`.
     #[prost(bool, tag = "27")]
     pub is_id_shared: bool,
+    /// The ids of the clusters from which this one was restored, directly or not, in hexadecimal.
+    #[prost(string, repeated, tag = "28")]
+    pub ancestor_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A member's stall and peer measurements. A duration is 0 while the member makes progress or is idle.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2417,7 +2425,7 @@ pub struct Diagnostics {
     /// Why the member cannot update its JWT issuers or their keys.
     #[prost(string, repeated, tag = "16")]
     pub issuer_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The security settings that should be the same on all members, each as `KEY = VALUE`. Empty before release 0.7.0.
+    /// The security settings that should be the same on all members, each as `KEY = VALUE`.
     #[prost(string, repeated, tag = "18")]
     pub security_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The changes of leader that the member has seen in the last 15 minutes.
@@ -2545,8 +2553,7 @@ pub struct MemberHealth {
     /// The member's status, without addresses and backups. Absent if it did not respond.
     #[prost(message, optional, tag = "4")]
     pub status: ::core::option::Option<StatusResponse>,
-    /// True if `status` contains only versions and log positions, which is all that releases before 0.3.0 send
-    /// to their peers.
+    /// True if `status` contains only versions and log positions, which is all that a starting member sends.
     #[prost(bool, tag = "5")]
     pub is_partial: bool,
     /// The round-trip time of the status request, in microseconds.
@@ -2626,7 +2633,7 @@ pub struct Resources {
     /// By how much the member's memory can grow before it rejects writes that grow the state.
     #[prost(uint64, tag = "5")]
     pub memory_headroom_bytes: u64,
-    /// The member's resident memory plus that headroom. 0 if both are unknown, as before release 0.8.0.
+    /// The member's resident memory plus that headroom. 0 if both are unknown.
     #[prost(uint64, tag = "6")]
     pub memory_usable_bytes: u64,
 }
@@ -2900,10 +2907,10 @@ pub struct LogPart {
     /// The state after applying `through_index`. Absent while the stream lags behind the member's applied state.
     #[prost(message, optional, tag = "3")]
     pub mark: ::core::option::Option<LogMark>,
-    /// The id of the cluster that the entries belong to. Empty before release 0.3.0.
+    /// The id of the cluster that the entries belong to.
     #[prost(string, tag = "4")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// That cluster's unique id. Empty before cluster version 3.
+    /// That cluster's unique id.
     #[prost(string, tag = "5")]
     pub unique_id: ::prost::alloc::string::String,
 }
@@ -3599,7 +3606,7 @@ pub mod cluster_client {
             };
             self.unary(AT, request).await
         }
-        ///Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+        ///Lists this member's clients that watch a node, directly or recursively.
         pub async fn list_watchers(
             &mut self,
             request: impl IntoRequest<super::ListWatchersRequest>,
@@ -3776,7 +3783,7 @@ pub mod cluster_server {
             &self,
             request: Request<super::ListChangesRequest>,
         ) -> Result<Response<super::ListChangesResponse>, Status>;
-        ///Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+        ///Lists this member's clients that watch a node, directly or recursively.
         async fn list_watchers(
             &self,
             request: Request<super::ListWatchersRequest>,
@@ -4782,7 +4789,7 @@ pub struct Instance {
     #[prost(message, optional, tag = "17")]
     pub check: ::core::option::Option<HealthCheck>,
     /// Health checks, at most 32 including `check`. The instance's health is the worst of theirs. A single check
-    /// that `check` can express is returned there instead. Requires cluster version 3.
+    /// that `check` can express is returned there instead.
     #[prost(message, repeated, tag = "18")]
     pub checks: ::prost::alloc::vec::Vec<InstanceCheck>,
     /// Tags for filtering: at most 1,024. Order and duplicates are kept. Requires cluster
@@ -4806,7 +4813,7 @@ pub struct Instance {
     #[prost(bool, tag = "24")]
     pub stale: bool,
     /// Never send traffic to the instance while it is critical, even in panic mode. Set this if a failing check is
-    /// normal, as it is for the replicas of a primary. Requires cluster version 3.
+    /// normal, as it is for the replicas of a primary.
     #[prost(bool, tag = "25")]
     pub no_panic: bool,
     /// For MODE_MAINTENANCE: the operator's reason.
@@ -5178,7 +5185,7 @@ pub struct SetModeRequest {
     /// For MODE_DRAINING: the time until the cluster removes the instance, at most 1 h; 0 means no limit.
     #[prost(uint32, tag = "5")]
     pub drain_window_ms: u32,
-    /// For MODE_MAINTENANCE: a reason to show with the instance. Requires cluster version 3.
+    /// For MODE_MAINTENANCE: a reason to show with the instance.
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
     /// An idempotency key, with which a retry does not undo a later change of the mode.
@@ -5413,10 +5420,10 @@ pub struct ReportCheckResponse {
 /// The request for Registry.GetFeatures.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFeaturesRequest {}
-/// The features of the registry that depend on the cluster version.
+/// The registry's features.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFeaturesResponse {
-    /// The cluster is at version 3 or later, and so supports tags, `checks` and `no_panic`.
+    /// Always true: the cluster supports tags, `checks` and `no_panic`.
     #[prost(bool, tag = "1")]
     pub extended: bool,
     /// The rest of the grace period after a restore, in milliseconds, or 0. Until it ends, ephemeral instances may
@@ -5517,14 +5524,14 @@ pub struct Policy {
     /// them. Defaults to 500.
     #[prost(uint32, optional, tag = "14")]
     pub panic_permille: ::core::option::Option<u32>,
-    /// Sends requests to instance versions by their path and headers. Needs cluster version 3. If this field is
+    /// Sends requests to instance versions by their path and headers. If this field is
     /// absent in SetPolicy, the service keeps its routes; an empty list removes them.
     #[prost(message, optional, tag = "15")]
     pub routes: ::core::option::Option<RouteList>,
     /// How keys are assigned to instances. If this field is absent in SetPolicy, the service keeps its options.
     #[prost(message, optional, tag = "16")]
     pub keys: ::core::option::Option<KeyOptions>,
-    /// The names that the instances must prove. Needs cluster version 5. If this field is absent in SetPolicy, the
+    /// The names that the instances must prove. If this field is absent in SetPolicy, the
     /// service keeps its identity; one without names removes it.
     #[prost(message, optional, tag = "17")]
     pub identity: ::core::option::Option<ServiceIdentity>,
@@ -5669,7 +5676,7 @@ pub struct SetPolicyRequest {
     #[prost(int32, optional, tag = "4")]
     pub version: ::core::option::Option<i32>,
     /// Whether the service must have no policy yet. If it has one, the call fails with ERROR_KIND_BAD_VERSION. Needs
-    /// `policy`, and excludes `version`. Members before 0.5.0 ignore this field.
+    /// `policy`, and excludes `version`.
     #[prost(bool, tag = "5")]
     pub is_first: bool,
     /// Credentials of the caller.
@@ -5683,7 +5690,7 @@ pub struct SetPolicyResponse {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
 }
-/// The options of a policy that concern keys. Releases up to 0.3.0 ignore them.
+/// The options of a policy that concern keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyOptions {
     /// Prefer availability to ownership: a client may send a key to another instance if its owner fails or is busy.
@@ -5709,7 +5716,7 @@ pub struct OwnershipWarning {
     pub message: ::prost::alloc::string::String,
 }
 /// The identity of a service. Callers use TLS for all its instances, and accept a certificate only if it has one of
-/// the names. Releases up to 0.4.0 ignore it.
+/// the names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceIdentity {
     /// At most 16 SPIFFE ids or DNS names. In a response, no names mean that the stored identity is damaged, and that
@@ -5892,7 +5899,7 @@ impl Balancing {
 pub enum RingKey {
     /// `address:port`. An instance that returns at another address gets other keys.
     Address = 0,
-    /// The instance's id, so that it keeps its keys at any address. Needs cluster version 7.
+    /// The instance's id, so that it keeps its keys at any address.
     Id = 1,
 }
 impl RingKey {
@@ -6065,7 +6072,7 @@ pub mod registry_client {
             };
             self.unary(AT, request).await
         }
-        ///Returns which features of the registry the cluster version supports.
+        ///Returns the registry's features, and its grace period after a restore.
         pub async fn get_features(
             &mut self,
             request: impl IntoRequest<super::GetFeaturesRequest>,
@@ -6199,7 +6206,7 @@ pub mod registry_server {
             &self,
             request: Request<super::ReportCheckRequest>,
         ) -> Result<Response<super::ReportCheckResponse>, Status>;
-        ///Returns which features of the registry the cluster version supports.
+        ///Returns the registry's features, and its grace period after a restore.
         async fn get_features(
             &self,
             request: Request<super::GetFeaturesRequest>,
@@ -6387,8 +6394,7 @@ pub struct Link {
     #[prost(string, tag = "5")]
     pub server_name: ::prost::alloc::string::String,
     /// What the link imports: `service:NAME`, `service:NAMESPACE/*` or `service:*`, and `config:PREFIX` or
-    /// `config:*`. If empty, it imports whatever the identity `link:NAME` could create in this cluster. Requires
-    /// cluster version 3.
+    /// `config:*`. If empty, it imports whatever the identity `link:NAME` could create in this cluster.
     #[prost(string, repeated, tag = "6")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -7214,7 +7220,7 @@ pub struct ShardSummary {
     /// The ids of the instances that have not confirmed all their shards yet.
     #[prost(string, repeated, tag = "7")]
     pub loading: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The instances that get no shards for now, because they died while loading some. Only release 0.6.0 waits.
+    /// Always empty.
     #[prost(message, repeated, tag = "8")]
     pub passed_over: ::prost::alloc::vec::Vec<PassedOverInstance>,
     /// How many times in a row each instance has died while loading shards, by its id.
@@ -7473,7 +7479,7 @@ pub struct WatchRoutingRequest {
     #[prost(uint64, optional, tag = "4")]
     pub known_version: ::core::option::Option<u64>,
     /// The `digest` that came with `known_version`, from any member. If this member still has that table, the first
-    /// response is no snapshot: it has only the changes since, and may be empty. Members before 0.9.0 ignore this.
+    /// response is no snapshot: it has only the changes since, and may be empty.
     #[prost(fixed64, optional, tag = "5")]
     pub known_digest: ::core::option::Option<u64>,
     /// Credentials of the caller.
@@ -7634,7 +7640,7 @@ pub mod routing_client {
         <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
         ///Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
-        ///caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        ///caller must be allowed to read all instances.
         pub async fn watch(
             &mut self,
             request: impl IntoRequest<super::WatchRoutingRequest>,
@@ -7661,7 +7667,7 @@ pub mod routing_server {
             + Send
             + 'static;
         ///Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
-        ///caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        ///caller must be allowed to read all instances.
         async fn watch(
             &self,
             request: Request<super::WatchRoutingRequest>,
@@ -7733,7 +7739,7 @@ pub struct Connect {
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
     /// The session may make claims, and counts against its team's budget only while it has an ephemeral node. While the
     /// disks are full, its writes are rejected, and a new stream is read-only. Set it on all streams of the session or on
-    /// none. Before cluster version 8, it is refused with ERROR_KIND_UNIMPLEMENTED.
+    /// none.
     #[prost(bool, tag = "5")]
     pub with_claims: bool,
     /// The events of watches that set `with_value` carry values of any size.
@@ -8805,8 +8811,7 @@ pub mod znodes_client {
             };
             self.server_streaming(AT, request).await
         }
-        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
-        ///release 0.6.0.
+        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic.
         pub async fn scan(
             &mut self,
             request: impl IntoRequest<super::ScanRequest>,
@@ -8818,7 +8823,7 @@ pub mod znodes_client {
             };
             self.unary(AT, request).await
         }
-        ///Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+        ///Reads one page of a node's recent changes from the change log, newest first.
         pub async fn history(
             &mut self,
             request: impl IntoRequest<super::HistoryRequest>,
@@ -8936,13 +8941,12 @@ pub mod znodes_server {
             &self,
             request: Request<super::ListRequest>,
         ) -> Result<Response<Self::ListStream>, Status>;
-        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
-        ///release 0.6.0.
+        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic.
         async fn scan(
             &self,
             request: Request<super::ScanRequest>,
         ) -> Result<Response<super::ScanResponse>, Status>;
-        ///Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+        ///Reads one page of a node's recent changes from the change log, newest first.
         async fn history(
             &self,
             request: Request<super::HistoryRequest>,

@@ -80,6 +80,14 @@ impl Monitor {
             cluster_id: cluster.id,
             unique_id: cluster.unique_id,
             is_id_shared: !replica.has_own_id(),
+            ancestor_ids: self
+                .coordinator
+                .local()
+                .cluster()
+                .ancestors
+                .iter()
+                .map(|id| format!("{id:032x}"))
+                .collect(),
             members: self.member_list(),
             committed_index: replica.committed_index(),
             problems,
@@ -235,11 +243,12 @@ impl Peer {
 }
 
 /// Shrinks a status response into a health report for other members by clearing what they already know: the
-/// list of backups, the cluster's unique id and the members' addresses. The report then fits in one packet,
+/// list of backups, the cluster's other ids and the members' addresses. The report then fits in one packet,
 /// so it arrives even if the network drops large packets.
 pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
     status.backups.clear();
     status.unique_id.clear();
+    status.ancestor_ids.clear();
     for member in &mut status.members {
         member.peer_address.clear();
         member.client_address.clear();

@@ -124,6 +124,13 @@ impl Authorizer {
         !self.requires_roles() || self.access().built_in_role(identities) >= Some(role)
     }
 
+    /// Returns whether a caller may see the members and their state. Clients need that to find out why their calls fail,
+    /// so it takes a role only in a cluster that denies by default.
+    pub fn shows_status_to(&self, identities: &[Identity]) -> bool {
+        let access = self.access();
+        !access.policy().denies_by_default || access.built_in_role(identities).is_some()
+    }
+
     /// Returns the password hasher, which all frontends share.
     pub fn passwords(&self) -> &Passwords {
         &self.access.passwords

@@ -65,8 +65,11 @@ pub(super) async fn probe(
         match (status, location) {
             _ if http.accepts(status) => return Ok(ProbeResult::Healthy(response)),
             (301..=303 | 307 | 308, Some(location)) if http.follows_redirects => {
-                let Some(next) =
-                    follow(&at, &location).filter(|next| next.host == at.host || http.emulates_consul)
+                if status <= 303 && http.method != "HEAD" {
+                    (http.method, http.body) = (String::new(), String::new());
+                }
+                let may_leave = http.emulates_consul && prober.targets.allow_anywhere(&http);
+                let Some(next) = follow(&at, &location).filter(|next| next.host == at.host || may_leave)
                 else {
                     return Ok(ProbeResult::Unhealthy(format!(
                         "{response} redirects to another host: {location}"
@@ -85,9 +88,6 @@ pub(super) async fn probe(
                     http.headers
                         .retain(|(name, _)| !CREDENTIALS.contains(&name.to_ascii_lowercase().as_str()));
                     settings.server_name.clear();
-                }
-                if status <= 303 && http.method != "HEAD" {
-                    (http.method, http.body) = (String::new(), String::new());
                 }
                 at = next;
             }

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::registry::check_secrets;
 use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{Change, EventBody, Value, WatchEvent};
@@ -98,6 +99,8 @@ impl Batch<'_> {
             && Arc::ptr_eq(&self.acl, acl)
             && state.has_same_readers_by_role(&self.bodies[0].path, &body.path)
             && state.has_same_readers_by_role(&self.change.path, &change.path)
+            && !check_secrets::may_be_in_change(self.change)
+            && !check_secrets::may_be_in_change(change)
     }
 
     /// Queues the events for the connections that may read them, and calls `wake` for those that were idle.
@@ -121,7 +124,7 @@ impl Batch<'_> {
                     load.count(Caller { identities, session: *session }, &first.body.path, usage);
                 }
                 let first = WatchEvent { is_last_change: self.is_last_change, ..first };
-                return Some((outbox, hide_child(state, self.change, first, identities)));
+                return Some((outbox, redact(state, self.change, first, identities)));
             }
             // Remember the denial if the connection's protocol can report it.
             for id in first.watches.iter().filter(|_| denial.is_some()) {
@@ -158,25 +161,31 @@ impl Batch<'_> {
     }
 }
 
-/// Filters a watch event by the roles of the client that has `identities`. Returns `None` if the client may
-/// not read the event's path. If the event concerns a child node that the client may not read, returns the
-/// event without the child's stat and value.
+/// Filters the event of a past `change` by the roles of the client that has `identities`. Returns `None` if the client
+/// may not read the event's path.
 pub(super) fn filter_by_roles(
     state: &State,
     change: &Change,
     event: WatchEvent,
     identities: &[Identity],
 ) -> Option<WatchEvent> {
-    state
-        .roles_permit_read(&event.body.path, identities)
-        .then(|| hide_child(state, change, event, identities))
+    if !state.roles_permit_read(&event.body.path, identities) {
+        return None;
+    }
+    let event = redact(state, change, event, identities);
+    Some(if state.hides_value_of(change, identities) { without_value(event) } else { event })
 }
 
-fn hide_child(state: &State, change: &Change, event: WatchEvent, identities: &[Identity]) -> WatchEvent {
-    if event.body.path == change.path || state.roles_permit_read(&change.path, identities) {
-        return event;
+/// Removes what the client may not see of an event that it may get: a child's stat and value, or a check's credentials.
+fn redact(state: &State, change: &Change, event: WatchEvent, identities: &[Identity]) -> WatchEvent {
+    if event.body.path != change.path && !state.roles_permit_read(&change.path, identities) {
+        return WatchEvent { body: without_child(&event.body), ..event };
     }
-    WatchEvent { body: without_child(&event.body), ..event }
+    if state.hides_secrets_of(change, identities) { without_value(event) } else { event }
+}
+
+fn without_value(event: WatchEvent) -> WatchEvent {
+    WatchEvent { body: Arc::new(EventBody { value: Value::NotKept, ..(*event.body).clone() }), ..event }
 }
 
 fn without_child(body: &EventBody) -> Arc<EventBody> {

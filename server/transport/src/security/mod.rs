@@ -46,9 +46,9 @@ pub enum TlsMode {
 #[serde(rename_all = "lowercase")]
 pub enum AdminAccess {
     /// Every client.
-    #[default]
     Anyone,
     /// Only clients with a role that permits the operation, and clients of the member's local admin socket.
+    #[default]
     Roles,
 }
 

@@ -39,6 +39,8 @@ pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
 /// Creates a file with these permission bits, and makes its contents durable.
 pub fn create(path: &Path, mode: u32, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    // A member's umask must not hide its records from ZooKeeper's tools.
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))?;
     fill(&file)?;
     give_to_owner(path)?;
     file.sync_all()
