@@ -161,6 +161,11 @@ impl Api {
         failure.is_outage() && !is_locked_out
     }
 
+    /// Returns whether the user accepts a member's own data, which may lack acknowledged writes.
+    pub fn accepts_stale_data(&self) -> bool {
+        matches!(self.consistency, ConsistencyArgument::Session)
+    }
+
     /// Returns the consistency level for reads. With `--consistency session`, the level requires the member
     /// to have applied the highest zxid that this client has seen.
     pub fn consistency(&self) -> Option<v1::Consistency> {

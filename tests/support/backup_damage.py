@@ -64,4 +64,4 @@ def check_recovery(cli, store, stack, work):
     damaged_at = write()
     eventually(lambda: min(reported().values()) > damaged_at, seconds=3 * REPORT_SECONDS, interval=1)
     for name, zxid in reported().items():
-        cli.run("backup", "restore", "--from", store.location(name), "--at", zxid, "--snapshot", work / f"{name}.snap")
+        cli.run("backup", "restore", "--from", store.location(name), "--at", zxid, "--exact", "--snapshot", work / f"{name}.snap")

@@ -296,7 +296,12 @@ fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<()
         assert!(current["zxid"].as_u64() >= Some(zxid), "{current}");
         assert_eq!(current["possibly_stale"], false);
 
-        let alone = run(&endpoints[..1], "--timeout 1s -o json snapshot save file").await?;
+        let mut rejected = Cli::start(&endpoints[..1], "--timeout 1s snapshot save file")?;
+        assert_eq!(rejected.exit().await.code(), Some(5));
+        assert!(rejected.read("stderr").contains("--consistency session"));
+
+        let alone =
+            run(&endpoints[..1], "--timeout 1s --consistency session -o json snapshot save file").await?;
         let stale = json(&alone);
         assert!(stale["zxid"].as_u64() < Some(zxid), "{stale}");
         assert_eq!(stale["possibly_stale"], true);

@@ -35,6 +35,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 /// accept stale data. Without this delay, a client that cannot switch to another member would repeat its
 /// query in a tight loop.
 const STALE_WAIT: Duration = Duration::from_secs(1);
+/// The longest wait of a query with a rounded index, which cannot say whether its client has the latest changes.
+const ROUNDED_WAIT: Duration = Duration::from_secs(1);
 /// A blocking query recomputes its result after a registry change. If the result is unchanged, the query
 /// pauses for this many times the duration of the computation, clamped to [`PAUSE`]. This limits the cost of
 /// queries over a large registry that changes constantly.
@@ -155,10 +157,21 @@ pub struct Wait {
     timeout: Duration,
 }
 
+/// Parses an index such as `1.8423297620285e+15`. Lua prints 14 digits, and a restored cluster's index has 16.
+fn highest_index_printed_as(text: &str) -> Option<u64> {
+    // A plus sign that the client has not escaped arrives as a space.
+    let (digits, exponent) = text.split_once(['e', 'E'])?;
+    let rounded: f64 = format!("{digits}e{}", exponent.trim_start()).parse().ok()?;
+    (1e14..1e19).contains(&rounded).then_some((rounded * (1.0 + 1e-13)) as u64)
+}
+
 impl Wait {
     pub fn parse(call: &Call<'_>) -> Result<Wait, Failure> {
-        let index = if call.nonempty("index").is_some() { call.number("index")? } else { None };
         let timeout = call.duration("wait")?.filter(|wait| !wait.is_zero()).unwrap_or(WAIT).min(WAIT_MAX);
+        if let Some(index) = call.nonempty("index").and_then(highest_index_printed_as) {
+            return Ok(Wait { index, timeout: timeout.min(ROUNDED_WAIT) });
+        }
+        let index = if call.nonempty("index").is_some() { call.number("index")? } else { None };
         Ok(Wait { index: index.unwrap_or(0), timeout })
     }
 

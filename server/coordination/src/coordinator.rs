@@ -96,6 +96,7 @@ impl Coordinator {
             metrics: metrics.clone(),
         });
         let sessions = Arc::new(Sessions {
+            restore_point: Arc::default(),
             heartbeats: Opaque::new(Heartbeats::default()),
             deadlines,
             availability: availability.clone(),

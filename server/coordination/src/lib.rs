@@ -34,6 +34,7 @@ mod node_deadlines;
 mod node_expiry;
 pub mod outages;
 pub mod read;
+pub mod restore_grace;
 pub mod serving;
 mod silences;
 mod slow_requests;

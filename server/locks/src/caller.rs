@@ -10,7 +10,6 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::tree::znode::Stat;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::restore_grace::GRACE;
 use crate::{Committer, LeaseKey, Locks};
 
 /// A lease during one call, or a stream's session during a keeper's step.
@@ -49,12 +48,9 @@ impl<'a> CallerSession<'a> {
         }
     }
 
-    /// Returns for how long a session with this `ttl` gets no lock or shard. A restore drops all locks, while their
-    /// holders may still trust their last renewals.
+    /// Returns for how long a session with this `ttl` gets no lock or shard. That follows a restore.
     pub fn restore_delay(&self, ttl: Duration) -> Option<Duration> {
-        let left = self.locks.0.restore_point.grace(self.coordinator().view())?.left;
-        let since_restore = GRACE - left;
-        ttl.min(GRACE).checked_sub(since_restore)
+        self.coordinator().sessions().restore_delay(ttl)
     }
 
     /// Returns whether the session owns the node at `path`.

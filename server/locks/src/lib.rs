@@ -19,7 +19,6 @@ mod committer;
 mod contenders;
 mod grants;
 mod queues;
-pub mod restore_grace;
 mod sessions;
 
 use std::sync::Arc;
@@ -37,7 +36,6 @@ pub use self::grants::{Granted, IfDeleted, NewLease, Wait};
 pub use self::sessions::{LeaseKey, LeaseSessions, SessionGuard, Veto};
 
 use self::queues::LockQueues;
-use self::restore_grace::RestorePoint;
 
 /// The warning during a [`CallerSession::restore_delay`].
 pub const RESTORED: &str = "the cluster was restored; waiting until earlier leases have ended";
@@ -57,7 +55,6 @@ struct Parts {
     coordinator: Coordinator,
     sessions: LeaseSessions,
     queues: LockQueues,
-    restore_point: RestorePoint,
     reserved: &'static str,
 }
 
@@ -68,7 +65,6 @@ impl Locks {
         Locks(Arc::new(Parts {
             sessions: LeaseSessions::new(coordinator.clone(), veto),
             queues: LockQueues::default(),
-            restore_point: RestorePoint::default(),
             reserved,
             coordinator,
         }))

@@ -31,7 +31,7 @@ def restore_point(cli: Quorate, location: Path, zxid: int) -> dict[str, object]:
     file = location.with_name(f"restored-{zxid}")
 
     def is_restored() -> bool:
-        result = cli.attempt("backup", "restore", "--from", location, "--at", zxid, "--snapshot", file)
+        result = cli.attempt("backup", "restore", "--from", location, "--at", zxid, "--exact", "--snapshot", file)
         assert result.returncode == 0 or "does not cover" in result.stderr, result
         return result.returncode == 0
 

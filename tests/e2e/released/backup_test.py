@@ -23,5 +23,5 @@ def test_a_released_backup_verifies_and_restores(work: Path, release: str) -> No
     assert (verified["snapshots"], verified["gaps"]) == (2, 0)
     for expected in map(json.loads, (FIXTURES / release / "backup.jsonl").read_text().splitlines()):
         snapshot = work / f"{expected['zxid']}.qsnap"
-        report("backup", "restore", source, "--at", expected["zxid"], "--snapshot", snapshot)
+        report("backup", "restore", source, "--at", expected["zxid"], "--exact", "--snapshot", snapshot)
         assert report("snapshot", "inspect", snapshot)["digest"] == expected["digest"], expected

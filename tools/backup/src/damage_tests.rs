@@ -252,7 +252,7 @@ async fn verify_checks_the_listed_ranges_or_names_what_is_damaged() {
 }
 
 #[tokio::test]
-async fn a_restore_falls_back_to_an_older_snapshot_and_says_what_is_lost() {
+async fn a_restore_uses_an_older_snapshot_only_if_that_loses_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     let snapshots =
@@ -271,9 +271,8 @@ async fn a_restore_falls_back_to_an_older_snapshot_and_says_what_is_lost() {
     for name in files.keys().filter(|name| name.starts_with("entries")) {
         std::fs::remove_file(directory.join(name)).expect("removed");
     }
-    let (replay, warnings) = restore().await;
-    assert_eq!(replay.state.digest(), history.points[&3].digest);
-    assert!(warnings[1].contains("NOT restored"), "{warnings:?}");
+    let failure = rebuild(&store, RestorePoint::Newest, &Silent).await.expect_err("the latest point is lost");
+    assert!(failure.to_string().contains("still restorable"), "{failure}");
 }
 
 #[tokio::test]

@@ -38,14 +38,19 @@ pub struct Saved {
     pub summary: Result<(Timestamp, ClusterRecord)>,
 }
 
-/// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data.
+/// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data, if it
+/// `may_be_stale`.
 pub async fn newest(
     cluster: &mut Admin,
     sink: &mut Destination,
     keys: &PublicKeys,
+    may_be_stale: bool,
     report: &dyn Report,
 ) -> Result<Saved> {
     match current(cluster, sink, keys, report).await {
+        Err(DownloadError::NoQuorum(error)) if !may_be_stale => Err(error.with_hint(
+            "to save the newest data that a member has, which may lack acknowledged writes, pass --consistency session",
+        )),
         Err(DownloadError::NoQuorum(error)) => {
             let member = newest_member(cluster).await.ok_or(error)?;
             Ok(Saved { possibly_stale: true, ..receive(cluster, &member, sink, keys, report).await? })

@@ -28,6 +28,7 @@ mod summarizer;
 
 #[cfg(test)]
 mod damage_tests;
+mod forks;
 mod load;
 pub mod replay;
 pub mod restore_point;

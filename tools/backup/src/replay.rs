@@ -14,10 +14,10 @@ use quorate_core::text::human::hex;
 
 use crate::load::{Damage, intact, load_segment, load_snapshot};
 use crate::objects::{Entries, Object};
-use crate::ranges::{describe, exact_time, gap_after, ranges};
+use crate::ranges::{describe, gap_after, ranges};
 use crate::restore_point::RestorePoint;
 use crate::store::{Store, StoredObject};
-use crate::{Error, Report, Result};
+use crate::{Error, Report, Result, forks};
 
 /// A state that is being rebuilt from the log.
 #[derive(Debug)]
@@ -141,29 +141,52 @@ pub async fn state_at(store: &Store, point: RestorePoint, report: &dyn Report) -
     Ok(replay.state)
 }
 
+/// Adds to the `state` of an earlier point what the backup knows to be later and irreversible, such as revocations.
+///
+/// # Errors
+/// Fails only if the store is unavailable. Later files may be damaged, which can be why an earlier point was chosen.
+pub async fn keep_irreversible_changes(store: &Store, state: &mut State, report: &dyn Report) -> Result {
+    let (stored, _) = forks::split(store.list().await?, i64::MAX);
+    let mut attempt =
+        Attempt { store, stored: &stored, point: RestorePoint::Newest, report, damage: Vec::new() };
+    let mut later = None;
+    let replayed = async {
+        let replay = later.insert(attempt.load_newest_snapshot().await?);
+        attempt.replay_log(replay).await?;
+        match attempt.ends_at_point(replay) {
+            true => Ok(()),
+            false => Err(attempt.failure(gap_after(&stored, replay.index))),
+        }
+    };
+    match replayed.await {
+        Err(failure) if failure.is_unavailable() => return Err(failure),
+        Err(failure) => report.warn(&format!("repeat the latest revocations of tokens and users: {failure}")),
+        Ok(()) => {}
+    }
+    if let Some(later) = later.filter(|later| later.state.time() >= state.time()) {
+        state.keep_irreversible_changes(&later.state);
+    }
+    Ok(())
+}
+
 /// Returns the state at a restore point, with warnings for the operator.
 pub(super) async fn rebuild(
     store: &Store,
     point: RestorePoint,
     report: &dyn Report,
 ) -> Result<(Replay, Vec<String>)> {
-    let stored = store.list().await?;
+    let at_ms = if let RestorePoint::Time(time) = point { time } else { i64::MAX };
+    let (stored, abandoned) = forks::split(store.list().await?, at_ms);
     let point = point.within(&ranges(&stored));
     let mut attempt = Attempt { store, stored: &stored, point, report, damage: Vec::new() };
     let mut replay = attempt.load_newest_snapshot().await?;
     let is_reached = attempt.replay_log(&mut replay).await? || attempt.ends_at_point(&replay);
+    if !is_reached {
+        return Err(attempt.failure(gap_after(&stored, replay.index)));
+    }
     let mut warnings: Vec<String> =
         attempt.damage.iter().map(|damage| format!("{damage}; skipped")).collect();
-    if !is_reached {
-        if !attempt.has_fallen_back(&replay) {
-            return Err(attempt.failure(gap_after(&stored, replay.index)));
-        }
-        warnings.push(format!(
-            "the latest state cannot be restored without the damaged snapshot: changes after {} UTC are \
-             NOT restored",
-            exact_time(replay.state.time().0)
-        ));
-    }
+    warnings.extend(forks::describe(&abandoned));
     if !warnings.is_empty() {
         warnings.push(attempt.still_restorable());
     }
@@ -254,15 +277,6 @@ impl Attempt<'_> {
             }
             RestorePoint::Zxid(_) => false,
         }
-    }
-
-    /// Returns whether a restore of the latest state has to settle for the older state in `replay`, because
-    /// newer snapshots are damaged. Returns false if any of the newer damaged files is a log segment.
-    fn has_fallen_back(&self, replay: &Replay) -> bool {
-        let mut later = self.damage.iter().filter(|damage| damage.object.last() > replay.index).peekable();
-        self.point == RestorePoint::Newest
-            && later.peek().is_some()
-            && later.all(|damage| damage.object.is_snapshot())
     }
 
     /// Returns the error for a point that cannot be restored. `gap` is the gap at which the replay has stopped.

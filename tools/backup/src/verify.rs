@@ -15,7 +15,7 @@ use crate::ranges::{Range, describe, exact_time, gap_after, gap_after_last_range
 use crate::replay::Replay;
 use crate::restore_point::RestorePoint;
 use crate::store::{Store, StoredObject};
-use crate::{Error, Report, Result};
+use crate::{Error, Report, Result, forks};
 
 /// The maximum number of damaged files that the error lists.
 const LISTED_MAX: usize = 50;
@@ -40,6 +40,9 @@ pub struct Verified {
     /// A description of the gap that makes the newest files unrestorable, if there is one.
     #[serde(skip)]
     last_gap: Option<String>,
+    /// A description of the files of an abandoned history, if there are any.
+    #[serde(skip)]
+    fork: Option<String>,
 }
 
 impl Verified {
@@ -63,6 +66,7 @@ impl Verified {
             problems.push(format!("{} more files are damaged", self.damage.len() - LISTED_MAX));
         }
         problems.extend(self.last_gap.clone());
+        problems.extend(self.fork.clone());
         if problems.is_empty() {
             return Ok(());
         }
@@ -80,7 +84,7 @@ impl Verified {
 /// Fails if the store cannot be read or contains no snapshot. Damaged files are reported in the result
 /// instead.
 pub async fn verify(store: &Store, report: &dyn Report) -> Result<Verified> {
-    let stored = store.list().await?;
+    let (stored, abandoned) = forks::split(store.list().await?, i64::MAX);
     if ranges(&stored).is_empty() {
         return Err(Error::not_found(format!(
             "{} has no snapshot: nothing can be restored",
@@ -109,6 +113,7 @@ pub async fn verify(store: &Store, report: &dyn Report) -> Result<Verified> {
     let before_gaps = verified.ranges[..verified.gaps].iter();
     verified.gap_descriptions = before_gaps.filter_map(|range| gap_after(&stored, range.last)).collect();
     verified.last_gap = gap_after_last_range(&stored);
+    verified.fork = forks::describe(&abandoned);
     report.set_status("reading the labels");
     verified.encryption = Protection::of(store, &stored, true).await?;
     Ok(verified)

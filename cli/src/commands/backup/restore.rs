@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_backup::destination::Destination;
-use quorate_backup::replay::state_at;
+use quorate_backup::replay::{keep_irreversible_changes, state_at};
 use quorate_backup::restore_point::RestorePoint;
 use quorate_backup::store::LOST_AND_FOUND;
 
@@ -53,6 +53,12 @@ pub struct RestoreArguments {
     /// With --subtree, check permissions and list what would be written, without writing anything.
     #[arg(long, requires = "subtree", conflicts_with_all = ["data_dir", "snapshot"])]
     dry_run: bool,
+    /// Also undo later revocations of tokens and passwords, and let sequence numbers and versions repeat.
+    #[arg(long, requires = "at", conflicts_with = "subtree")]
+    exact: bool,
+    /// With --subtree, restore although the backup is of another cluster.
+    #[arg(long, requires = "subtree")]
+    force: bool,
     #[command(flatten)]
     decryption: Decryption,
     /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
@@ -61,8 +67,19 @@ pub struct RestoreArguments {
 }
 
 pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome {
-    let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, dry_run, decryption, options } =
-        arguments;
+    let RestoreArguments {
+        from,
+        at,
+        data_dir,
+        snapshot,
+        subtree,
+        delete,
+        dry_run,
+        force,
+        exact,
+        decryption,
+        options,
+    } = arguments;
     let keys = decryption.keys()?;
     if delete && subtree.is_none() || !options.is_empty() && data_dir.is_none() {
         context
@@ -82,11 +99,15 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     }
     let store = location::open(&from, keys, &context.output).await?;
     let point = At::point(at, context);
-    let state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
+    let mut state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
     let (restored_time, zxid) = (state.time().in_utc(), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
-        return mirror::write_subtree(context, state, &store.cluster(), path, delete, dry_run).await;
+        return mirror::write_subtree(context, state, &store.cluster(), path, delete, dry_run, force).await;
+    }
+    if point != RestorePoint::Newest && !exact {
+        keep_irreversible_changes(&store, &mut state, &Reporter::new(context.output, PROGRESS_TEMPLATE))
+            .await?;
     }
     if let Some((file, destination)) = snapshot.zip(destination) {
         let is_stdout = destination.is_stdout();

@@ -17,9 +17,8 @@ use crate::reporter::Reporter;
 
 /// Save a consistent snapshot of the whole state.
 ///
-/// The snapshot normally comes from a member that has just confirmed a quorum, and is then up to date. If no
-/// member confirms a quorum within --timeout, the command falls back to the member with the newest data. A
-/// warning then shows how old that data is.
+/// The snapshot comes from a member that has just confirmed a quorum, and so has every acknowledged write. With
+/// --consistency session, a cluster without a quorum gives the newest data that a member has.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
     /// Path of the snapshot file to write, or - for standard output. It may be a FIFO or a device.
@@ -55,7 +54,9 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let is_stdout = destination.is_stdout();
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
-    let saved = download::newest(&mut context.api.admin, &mut destination, &keys, &reporter).await?;
+    let may_be_stale = context.api.accepts_stale_data();
+    let saved =
+        download::newest(&mut context.api.admin, &mut destination, &keys, may_be_stale, &reporter).await?;
     drop(reporter);
     let mut document = SavedJson { file: file.display().to_string(), saved, time_ms: None, age_ms: None };
     destination.finish()?;

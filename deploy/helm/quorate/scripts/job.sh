@@ -136,7 +136,7 @@ reconcile() {
 stage_restore() {
   local host=${pods[0]}.$DOMAIN
   if [[ $RESTORE_FROM == pod/* ]]; then
-    via=$RESTORE_FROM admin snapshot save - >/tmp/snapshot
+    via=$RESTORE_FROM admin --consistency session snapshot save - >/tmp/snapshot
   else
     quorate backup restore --from "$RESTORE_FROM" ${RESTORE_AT:+--at "$RESTORE_AT"} \
       ${RESTORE_KEYS:+--decrypt-with "$RESTORE_KEYS"} --snapshot /tmp/snapshot

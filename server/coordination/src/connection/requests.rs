@@ -34,6 +34,7 @@ use super::SessionKind;
 use crate::Sessions;
 use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
+use crate::restore_grace::may_take_lock;
 
 /// Maximum number of requests taken from an inbox in one batch.
 pub(super) const BATCH_MAX: usize = 512;
@@ -192,6 +193,11 @@ impl SessionLoop {
                 number.0, self.submitted.0
             )));
             return Err(Detached);
+        }
+        if may_take_lock(&operation)
+            && let Some(delay) = self.sessions.restore_delay(self.timeout)
+        {
+            tokio::time::sleep(delay).await;
         }
         self.sessions.availability.ensure_serving().await.map_err(|error| self.end(error))?;
         let limits = &self.sessions.limits;

@@ -32,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_coordination::Coordinator;
+use quorate_coordination::restore_grace::Grace;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
@@ -43,7 +44,6 @@ use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
 use quorate_core::watches::change::{EventKind, Value};
-use quorate_locks::restore_grace::{Grace, RestorePoint};
 use quorate_runtime::opaque::Opaque;
 use quorate_state::client_memory::Backlog;
 use quorate_state::local_state::LocalState;
@@ -79,7 +79,6 @@ pub struct Directory {
 
 #[derive(Debug, Default)]
 struct Shared {
-    restore_point: RestorePoint,
     inner: Mutex<Inner>,
     first_use: Notify,
     pacer: Pacer,
@@ -269,7 +268,7 @@ impl Directory {
 
     /// Returns the current grace period after a restore, if there is one.
     pub fn restore_grace(&self) -> Option<Grace> {
-        self.shared.restore_point.grace(self.coordinator.view())
+        self.coordinator.sessions().restore_grace()
     }
 
     /// Checks that a result without instances can be trusted.

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_coordination::View;
+use quorate_coordination::restore_grace::GRACE;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
 use quorate_core::registry::layout::{ROOT, RegistryPath, classify};
 use quorate_core::ring::hash_key;
 use quorate_core::tree::path::last_name;
-use quorate_locks::restore_grace::GRACE;
 use quorate_locks::{CallerSession, Changes, RENEWALS_PER_TTL, RESTORED, is_limit, lost};
 use tokio::time::{Instant, sleep_until};
 

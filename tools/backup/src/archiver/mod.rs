@@ -133,6 +133,8 @@ pub struct Archiver<'a> {
     needs_snapshot: bool,
     /// The pause before the snapshot that repairs the next loss. It is zero unless the last inspection found a loss.
     repair_delay: Duration,
+    /// The pause before the next attempt if a snapshot fails.
+    retry_delay: Duration,
     /// No snapshot is started before this time.
     repair_at: Instant,
     download: Task<Result<StoredObject>>,
@@ -140,6 +142,8 @@ pub struct Archiver<'a> {
     has_pruned: bool,
     /// With `--once`, why pruning has failed. The command fails with it after the backup is complete.
     pruning_failure: Option<Error>,
+    /// With `--once`, whether the backup has every write that was acknowledged before the start.
+    is_complete: bool,
 }
 
 /// Why [`Archiver::follow`] returned.
@@ -206,10 +210,12 @@ impl<'a> Archiver<'a> {
             snapshot: LastSnapshot::default(),
             needs_snapshot: true,
             repair_delay: Duration::ZERO,
+            retry_delay: Duration::ZERO,
             repair_at: Instant::now(),
             download: Task::idle(),
             has_pruned: false,
             pruning_failure: None,
+            is_complete: false,
             options,
             store,
             cluster,
@@ -233,6 +239,9 @@ impl<'a> Archiver<'a> {
             let ended = self.archive(&mut stop).await;
             let stored = self.store_pending().await;
             ended.and(stored)?;
+            if self.options.once && !self.is_complete {
+                return Err(Error::other("the backup was stopped before it was complete"));
+            }
             self.announce_end().await?;
             self.pruning_failure.take().map_or(Ok(()), Err)
         };
@@ -285,7 +294,11 @@ impl<'a> Archiver<'a> {
             self.snapshot.time_ms = 0;
         }
         self.inspector.inventory = Inventory::of(&stored);
-        self.next = self.next.or(next);
+        if next >= self.next {
+            // The backup already has whatever was read meanwhile, and the member may have purged the entries after that.
+            self.pending = Pending::default();
+            self.next = next;
+        }
         self.needs_snapshot = has_gap || next.is_none();
         if next.is_some_and(|next| next < self.first_unsurveyed) {
             return self
@@ -400,7 +413,9 @@ impl<'a> Archiver<'a> {
             Ok(parts) => parts,
             Err(failure) => return self.interrupted(&member, failure).await,
         };
-        self.report.connected();
+        if self.retry_delay.is_zero() {
+            self.report.connected();
+        }
         loop {
             if !self.download.is_running() && self.is_snapshot_due() {
                 self.begin_snapshot();
@@ -414,10 +429,11 @@ impl<'a> Archiver<'a> {
                 if self.restorable().is_some_and(|point| self.reported.is_none_or(|(last, _)| last < point)) {
                     self.inspector.inspect();
                 } else if !self.inspector.is_pruning() {
+                    self.is_complete = true;
                     return Ok(FollowEnd::Done);
                 }
             }
-            let due = self.due();
+            let (due, is_postponed) = (self.due(), Instant::now() < self.repair_at);
             tokio::select! {
                 biased;
                 _ = &mut *stop => return Ok(FollowEnd::Done),
@@ -425,8 +441,12 @@ impl<'a> Archiver<'a> {
                     self.finish_survey(survey)?;
                     return Ok(FollowEnd::Restart);
                 }
-                taken = self.download.result() => self.finish_snapshot(taken?).await?,
+                taken = self.download.result() => {
+                    let snapshot = taken.inspect_err(|_| self.postpone_snapshot())?;
+                    self.finish_snapshot(snapshot).await?;
+                }
                 finding = self.inspector.next() => self.act_on(finding?).await?,
+                () = sleep_until(self.repair_at), if is_postponed => {}
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush().await?,
                 part = next_part(&mut parts), if !is_complete => match part {
                     Ok(part) => self.buffer_entries(part).await?,
@@ -539,6 +559,10 @@ impl<'a> Archiver<'a> {
         let Pending { mark, retry_at, .. } = std::mem::take(&mut self.pending);
         if retry_at.is_some() {
             self.report.connected();
+            // The store is back, so a snapshot that has failed need not wait.
+            if !std::mem::take(&mut self.retry_delay).is_zero() {
+                self.repair_at = Instant::now();
+            }
         }
         if let Some(mark) = mark {
             self.coverage = self.coverage.max(Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid }));
@@ -675,10 +699,21 @@ impl<'a> Archiver<'a> {
         self.download.start(async move { snapshots::take(&store, &mut cluster).await });
     }
 
+    /// Pauses after a snapshot has failed, so that a store that takes no uploads does not keep the cluster busy.
+    fn postpone_snapshot(&mut self) {
+        if !self.options.once {
+            self.repair_at = Instant::now() + self.retry_delay;
+            self.retry_delay = (self.retry_delay * 2).clamp(RETRY_DELAY, REPAIR_DELAY_MAX);
+        }
+    }
+
     async fn finish_snapshot(&mut self, StoredObject { object, bytes }: StoredObject) -> Result {
         let Object::Snapshot { index, zxid, time_ms } = object else { return Ok(()) };
         self.snapshot = LastSnapshot { time_ms: now_ms(), bytes, is_own: true, ..LastSnapshot::default() };
         self.needs_snapshot = false;
+        if !std::mem::take(&mut self.retry_delay).is_zero() {
+            self.report.connected();
+        }
         self.inspector.inventory.add(StoredObject { object, bytes });
         // With the log up to this snapshot, the previous snapshot can replace it.
         self.target_index = self.target_index.max(index);

@@ -77,7 +77,7 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
     let mut download = async || -> Result<State> {
         let path = output.scratch_file()?;
         let mut destination = Destination::file(path.clone())?;
-        download::newest(&mut reader, &mut destination, &PublicKeys::default(), report).await?;
+        download::newest(&mut reader, &mut destination, &PublicKeys::default(), true, report).await?;
         destination.finish()?;
         let snapshot = snapshot_file::read(&path, &PrivateKeys::default());
         std::fs::remove_file(&path).map_err(|error| Error::in_file(&path, error))?;

@@ -1,0 +1,80 @@
+//! The grace period after a restore, in which clients keep the instances that they have, and get no lock.
+//!
+//! A restore drops all sessions, so ephemeral instances are missing until they have registered again and passed
+//! their checks. The period counts from the restored cluster's first write, so all members agree on it and a
+//! restart does not repeat it.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::registry::layout;
+use quorate_core::state::State;
+use quorate_core::tree::path::is_within;
+
+use crate::Sessions;
+
+/// Long enough to reconnect, and to pass two checks at the default interval.
+const GRACE_MS: i64 = 30_000;
+/// The length of the period.
+pub const GRACE: Duration = Duration::from_millis(GRACE_MS.unsigned_abs());
+
+/// The result of [`State::restore_point`], once it is complete.
+#[derive(Debug, Default)]
+pub(crate) struct RestorePoint(OnceLock<(Zxid, Timestamp)>);
+
+/// A grace period that has not ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Grace {
+    /// The zxid at which the restored cluster began. Lower zxids are from before the restore.
+    pub zxid: Zxid,
+    /// The time until the period ends.
+    pub left: Duration,
+}
+
+impl From<Grace> for Error {
+    fn from(grace: Grace) -> Error {
+        let seconds = grace.left.as_secs() + 1;
+        let detail =
+            format!("the cluster was restored, and instances are still registering; retry in {seconds} s");
+        Error::new(ErrorKind::Unavailable, detail)
+    }
+}
+
+impl Sessions {
+    /// Returns the current grace period, if there is one.
+    pub fn restore_grace(&self) -> Option<Grace> {
+        let now = self.replica.time();
+        let (zxid, began) = match self.restore_point.0.get() {
+            Some(known) => *known,
+            None => match self.local.with_state(State::restore_point)? {
+                (zxid, Some(began)) => *self.restore_point.0.get_or_init(|| (zxid, began)),
+                (zxid, None) => (zxid, now),
+            },
+        };
+        let left = (began.0 + GRACE_MS - now.0).min(GRACE_MS);
+        (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
+    }
+
+    /// Returns for how long a session with this `ttl` gets no lock or shard. A restore drops all locks, while their
+    /// holders may still trust their last renewals.
+    pub fn restore_delay(&self, ttl: Duration) -> Option<Duration> {
+        let since_restore = GRACE - self.restore_grace()?.left;
+        ttl.min(GRACE).checked_sub(since_restore)
+    }
+}
+
+/// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, except in the
+/// registry, whose instances must return within the grace period.
+pub(crate) fn may_take_lock(operation: &Operation) -> bool {
+    let is_lock = |create: &Create| create.mode.is_ephemeral() && !is_within(&create.path, layout::ROOT);
+    match operation {
+        Operation::Create(create) => is_lock(create),
+        Operation::Multi(steps) => {
+            steps.iter().any(|step| matches!(step, MultiOperation::Create(create) if is_lock(create)))
+        }
+        _ => false,
+    }
+}

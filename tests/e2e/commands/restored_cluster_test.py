@@ -1,0 +1,87 @@
+"""A restore must not undo what cannot be undone, nor take one cluster's backup for another's."""
+
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from support.cluster import Cluster
+from support.command_line import Quorate
+
+CONFLICT = 4
+
+
+@pytest.fixture
+def member(stack: ExitStack) -> Cluster:
+    return stack.enter_context(Cluster(1))
+
+
+def back_up(member: Cluster, location: Path) -> int:
+    member.cli.run("backup", "run", "--once", "--to", location)
+    return int(member.cli("backup", "restore", "--from", location, "--snapshot", location.with_suffix(".zxid"))["zxid"])
+
+
+def restore(member: Cluster, location: Path, *options: object) -> None:
+    """Replaces the member's cluster with a restored one."""
+    member.kill(0)
+    data = member.directory / "1"
+    shutil.rmtree(data)
+    addresses = [f"--client-listen={member.endpoints[0]}", f"--peer-listen={member.peers[0]}"]
+    member.cli.run("backup", "restore", "--from", location, *options, "--data-dir", data, "--", "--member-id=1", *addresses)
+    member.restart(0)
+
+
+@pytest.mark.parametrize("is_exact", [False, True])
+def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_exact: bool) -> None:
+    admin, cli = member.superuser, member.cli
+    kept, leaked = (Quorate(member.endpoints, f"token:{admin.run('token', 'create', name).strip()}") for name in "ab")
+    admin.run("user", "add", "ann", stdin="leaked-password")
+    cli.run("create", "/queue", "intact")
+    point = back_up(member, work / "backup")
+    admin.run("token", "revoke", "b")
+    admin.run("user", "passwd", "ann", stdin="another-password")
+    version = cli("set", "/queue", "damaged")["stat"]["version"]
+    numbered = cli.run("create", "--sequential", "/queue/")
+    cli.run("backup", "run", "--once", "--to", work / "backup")
+
+    restore(member, work / "backup", f"--at={point}", *["--exact"] * is_exact)
+    assert kept.run("get", "/queue") == "intact"
+    for revoked in leaked, Quorate(member.endpoints, "user:ann:leaked-password"):
+        assert (revoked.attempt("get", "/queue").returncode == 0) == is_exact
+    assert (cli.run("create", "--sequential", "/queue/") == numbered) == is_exact
+    assert (cli("set", "/queue", "new")["stat"]["version"] == version) == is_exact
+
+
+def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, stack: ExitStack, work: Path) -> None:
+    successor = stack.enter_context(Cluster(1))
+    with member.cli.holding("/job") as holder:
+        back_up(member, work / "backup")
+        member.kill(0)
+        restore(successor, work / "backup")
+        with successor.cli.holding("/job"):
+            assert holder.poll() is not None
+
+
+def test_a_subtree_comes_only_from_this_cluster_or_its_ancestor(member: Cluster, stack: ExitStack, work: Path) -> None:
+    other = stack.enter_context(Cluster(1))
+    member.cli.run("create", "/app", "staging")
+    other.cli.run("create", "/app", "production")
+    back_up(member, work / "backup")
+    subtree = ["backup", "restore", "--from", work / "backup", "--subtree=/app"]
+    assert "another cluster" in other.cli.expect(CONFLICT, *subtree)
+    assert other.cli.run("get", "/app") == "production"
+    other.cli.run(*subtree, "--force")
+    assert other.cli.run("get", "/app") == "staging"
+    restore(member, work / "backup")
+    assert "another cluster" not in member.cli.expect(0, *subtree)
+
+
+def test_a_value_that_was_copied_without_its_version_can_be_changed(member: Cluster, work: Path) -> None:
+    for value in "abc":
+        member.cli.run("config", "put", "old", value)
+    member.cli.run("export", "file", work / "tree", "--path=/quorate/config/old", "--no-counters")
+    member.cli.run("import", "file", work / "tree", "--path=/quorate/config/new")
+    for value in "xy":
+        member.cli.run("config", "put", "new", value)
+        assert member.cli.run("config", "get", "new", "--raw") == value
