@@ -1,4 +1,4 @@
-// The access policy, user accounts and bearer tokens. Changing them requires cluster version 3.
+// The access policy, user accounts and bearer tokens.
 //
 // Any call of any service can authenticate with an `authorization` header: `Bearer TOKEN`, or `Password`
 // followed by USER:PASSWORD in base64. Roles are nodes below /quorate/roles, and are edited like other nodes.
@@ -233,9 +233,13 @@ func (x *CheckAccessRequest) GetCaller() bool {
 type CheckAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One decision for each permission.
-	Decisions     []*AccessDecision `protobuf:"bytes,1,rep,name=decisions,proto3" json:"decisions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Decisions []*AccessDecision `protobuf:"bytes,1,rep,name=decisions,proto3" json:"decisions,omitempty"`
+	// Whether the roles and the policy let a client without a credential read the path. ACLs still apply.
+	IsPublic bool `protobuf:"varint,2,opt,name=is_public,json=isPublic,proto3" json:"is_public,omitempty"`
+	// Whether they also let it read everything below the path.
+	IsSubtreePublic bool `protobuf:"varint,3,opt,name=is_subtree_public,json=isSubtreePublic,proto3" json:"is_subtree_public,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CheckAccessResponse) Reset() {
@@ -273,6 +277,20 @@ func (x *CheckAccessResponse) GetDecisions() []*AccessDecision {
 		return x.Decisions
 	}
 	return nil
+}
+
+func (x *CheckAccessResponse) GetIsPublic() bool {
+	if x != nil {
+		return x.IsPublic
+	}
+	return false
+}
+
+func (x *CheckAccessResponse) GetIsSubtreePublic() bool {
+	if x != nil {
+		return x.IsSubtreePublic
+	}
+	return false
 }
 
 // Whether an identity has one permission on a path.
@@ -948,9 +966,11 @@ const file_quorate_v1_access_proto_rawDesc = "" +
 	"\x12CheckAccessRequest\x120\n" +
 	"\bidentity\x18\x01 \x01(\v2\x14.quorate.v1.IdentityR\bidentity\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
-	"\x06caller\x18\x03 \x01(\bR\x06caller\"O\n" +
+	"\x06caller\x18\x03 \x01(\bR\x06caller\"\x98\x01\n" +
 	"\x13CheckAccessResponse\x128\n" +
-	"\tdecisions\x18\x01 \x03(\v2\x1a.quorate.v1.AccessDecisionR\tdecisions\"b\n" +
+	"\tdecisions\x18\x01 \x03(\v2\x1a.quorate.v1.AccessDecisionR\tdecisions\x12\x1b\n" +
+	"\tis_public\x18\x02 \x01(\bR\bisPublic\x12*\n" +
+	"\x11is_subtree_public\x18\x03 \x01(\bR\x0fisSubtreePublic\"b\n" +
 	"\x0eAccessDecision\x12\x1e\n" +
 	"\n" +
 	"permission\x18\x01 \x01(\tR\n" +

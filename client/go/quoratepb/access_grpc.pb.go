@@ -1,4 +1,4 @@
-// The access policy, user accounts and bearer tokens. Changing them requires cluster version 3.
+// The access policy, user accounts and bearer tokens.
 //
 // Any call of any service can authenticate with an `authorization` header: `Bearer TOKEN`, or `Password`
 // followed by USER:PASSWORD in base64. Roles are nodes below /quorate/roles, and are edited like other nodes.

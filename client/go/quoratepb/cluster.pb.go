@@ -1,9 +1,9 @@
 // The administration API: membership, health, digests, snapshots and sessions.
 //
-// With `admin_access = "roles"`, every RPC except `Time` requires a role: `reader` for `Status`, `Health` and
+// Unless `admin_access` is `anyone`, every RPC except `Time` requires a role: `reader` for `Status`, `Health` and
 // `Digest`; `operator` for `Snapshot`, `Log`, `ReportBackup`, `RetireBackup`, `ListSessions`, `DescribeSessions`,
-// `ListLocks`, `ListEvents` and `Top`; `admin` for the rest.
-// Callers without the role get PERMISSION_DENIED.
+// `ListLocks`, `ListEvents` and `Top`; `admin` for the rest. Callers without the role get PERMISSION_DENIED. Unless the
+// cluster denies by default, they still get the members' state from `Status`, and from `Health` without a probe.
 //
 // Any member accepts membership changes and forwards them to the leader. ERROR_KIND_RECONFIG_IN_PROGRESS
 // means that another change is still in progress: retry. To restore a snapshot, use `quorated restore`.
@@ -437,15 +437,17 @@ type StatusResponse struct {
 	Backups []*Backup `protobuf:"bytes,22,rep,name=backups,proto3" json:"backups,omitempty"`
 	// Whether the responding member can reach a leader that has a quorum.
 	ReachesLeader *bool `protobuf:"varint,23,opt,name=reaches_leader,json=reachesLeader,proto3,oneof" json:"reaches_leader,omitempty"`
-	// The member's measurements of its own progress and of its peers. Absent before release 0.3.0.
+	// The member's measurements of its own progress and of its peers.
 	Diagnostics *Diagnostics `protobuf:"bytes,24,opt,name=diagnostics,proto3" json:"diagnostics,omitempty"`
 	// The size of this member's log on disk.
 	LogBytes uint64 `protobuf:"varint,25,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
-	// A random id that no other cluster has. Empty before cluster version 3.
+	// A random id that no other cluster has.
 	UniqueId string `protobuf:"bytes,26,opt,name=unique_id,json=uniqueId,proto3" json:"unique_id,omitempty"`
 	// Whether `cluster_id` is derived from the cluster's name alone, because release 0.1.0 bootstrapped the
 	// cluster. Other clusters may then have the same `cluster_id`.
-	IsIdShared    bool `protobuf:"varint,27,opt,name=is_id_shared,json=isIdShared,proto3" json:"is_id_shared,omitempty"`
+	IsIdShared bool `protobuf:"varint,27,opt,name=is_id_shared,json=isIdShared,proto3" json:"is_id_shared,omitempty"`
+	// The ids of the clusters from which this one was restored, directly or not, in hexadecimal.
+	AncestorIds   []string `protobuf:"bytes,28,rep,name=ancestor_ids,json=ancestorIds,proto3" json:"ancestor_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -669,6 +671,13 @@ func (x *StatusResponse) GetIsIdShared() bool {
 	return false
 }
 
+func (x *StatusResponse) GetAncestorIds() []string {
+	if x != nil {
+		return x.AncestorIds
+	}
+	return nil
+}
+
 // A member's stall and peer measurements. A duration is 0 while the member makes progress or is idle.
 type Diagnostics struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -706,7 +715,7 @@ type Diagnostics struct {
 	SnapshotReceivedBytes *uint64 `protobuf:"varint,15,opt,name=snapshot_received_bytes,json=snapshotReceivedBytes,proto3,oneof" json:"snapshot_received_bytes,omitempty"`
 	// Why the member cannot update its JWT issuers or their keys.
 	IssuerProblems []string `protobuf:"bytes,16,rep,name=issuer_problems,json=issuerProblems,proto3" json:"issuer_problems,omitempty"`
-	// The security settings that should be the same on all members, each as `KEY = VALUE`. Empty before release 0.7.0.
+	// The security settings that should be the same on all members, each as `KEY = VALUE`.
 	SecuritySettings []string `protobuf:"bytes,18,rep,name=security_settings,json=securitySettings,proto3" json:"security_settings,omitempty"`
 	// The changes of leader that the member has seen in the last 15 minutes.
 	RecentElections uint64 `protobuf:"varint,19,opt,name=recent_elections,json=recentElections,proto3" json:"recent_elections,omitempty"`
@@ -1318,8 +1327,7 @@ type MemberHealth struct {
 	Responds *bool `protobuf:"varint,3,opt,name=responds,proto3,oneof" json:"responds,omitempty"`
 	// The member's status, without addresses and backups. Absent if it did not respond.
 	Status *StatusResponse `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
-	// True if `status` contains only versions and log positions, which is all that releases before 0.3.0 send
-	// to their peers.
+	// True if `status` contains only versions and log positions, which is all that a starting member sends.
 	IsPartial bool `protobuf:"varint,5,opt,name=is_partial,json=isPartial,proto3" json:"is_partial,omitempty"`
 	// The round-trip time of the status request, in microseconds.
 	RoundTripUs *uint64 `protobuf:"varint,6,opt,name=round_trip_us,json=roundTripUs,proto3,oneof" json:"round_trip_us,omitempty"`
@@ -1649,7 +1657,7 @@ type Resources struct {
 	OpenFilesMax uint64 `protobuf:"varint,4,opt,name=open_files_max,json=openFilesMax,proto3" json:"open_files_max,omitempty"`
 	// By how much the member's memory can grow before it rejects writes that grow the state.
 	MemoryHeadroomBytes uint64 `protobuf:"varint,5,opt,name=memory_headroom_bytes,json=memoryHeadroomBytes,proto3" json:"memory_headroom_bytes,omitempty"`
-	// The member's resident memory plus that headroom. 0 if both are unknown, as before release 0.8.0.
+	// The member's resident memory plus that headroom. 0 if both are unknown.
 	MemoryUsableBytes uint64 `protobuf:"varint,6,opt,name=memory_usable_bytes,json=memoryUsableBytes,proto3" json:"memory_usable_bytes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -2981,9 +2989,9 @@ type LogPart struct {
 	ThroughIndex uint64 `protobuf:"varint,2,opt,name=through_index,json=throughIndex,proto3" json:"through_index,omitempty"`
 	// The state after applying `through_index`. Absent while the stream lags behind the member's applied state.
 	Mark *LogMark `protobuf:"bytes,3,opt,name=mark,proto3" json:"mark,omitempty"`
-	// The id of the cluster that the entries belong to. Empty before release 0.3.0.
+	// The id of the cluster that the entries belong to.
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// That cluster's unique id. Empty before cluster version 3.
+	// That cluster's unique id.
 	UniqueId      string `protobuf:"bytes,5,opt,name=unique_id,json=uniqueId,proto3" json:"unique_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4165,7 +4173,7 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\vTimeRequest\"'\n" +
 	"\fTimeResponse\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\x0f\n" +
-	"\rStatusRequest\"\xbe\b\n" +
+	"\rStatusRequest\"\xe1\b\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
@@ -4196,7 +4204,8 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\tlog_bytes\x18\x19 \x01(\x04R\blogBytes\x12\x1b\n" +
 	"\tunique_id\x18\x1a \x01(\tR\buniqueId\x12 \n" +
 	"\fis_id_shared\x18\x1b \x01(\bR\n" +
-	"isIdSharedB\f\n" +
+	"isIdShared\x12!\n" +
+	"\fancestor_ids\x18\x1c \x03(\tR\vancestorIdsB\f\n" +
 	"\n" +
 	"_leader_idB\x15\n" +
 	"\x13_certificate_end_msB\x11\n" +

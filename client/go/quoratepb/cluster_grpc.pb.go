@@ -1,9 +1,9 @@
 // The administration API: membership, health, digests, snapshots and sessions.
 //
-// With `admin_access = "roles"`, every RPC except `Time` requires a role: `reader` for `Status`, `Health` and
+// Unless `admin_access` is `anyone`, every RPC except `Time` requires a role: `reader` for `Status`, `Health` and
 // `Digest`; `operator` for `Snapshot`, `Log`, `ReportBackup`, `RetireBackup`, `ListSessions`, `DescribeSessions`,
-// `ListLocks`, `ListEvents` and `Top`; `admin` for the rest.
-// Callers without the role get PERMISSION_DENIED.
+// `ListLocks`, `ListEvents` and `Top`; `admin` for the rest. Callers without the role get PERMISSION_DENIED. Unless the
+// cluster denies by default, they still get the members' state from `Status`, and from `Health` without a probe.
 //
 // Any member accepts membership changes and forwards them to the leader. ERROR_KIND_RECONFIG_IN_PROGRESS
 // means that another change is still in progress: retry. To restore a snapshot, use `quorated restore`.
@@ -124,7 +124,7 @@ type ClusterClient interface {
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Returns the latest changes of a node from this member's audit log. Needs the role admin.
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ListChangesResponse, error)
-	// Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+	// Lists this member's clients that watch a node, directly or recursively.
 	ListWatchers(ctx context.Context, in *ListWatchersRequest, opts ...grpc.CallOption) (*ListWatchersResponse, error)
 	// Counts the requests on all members for a while, and returns the busiest clients and paths.
 	Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error)
@@ -501,7 +501,7 @@ type ClusterServer interface {
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Returns the latest changes of a node from this member's audit log. Needs the role admin.
 	ListChanges(context.Context, *ListChangesRequest) (*ListChangesResponse, error)
-	// Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+	// Lists this member's clients that watch a node, directly or recursively.
 	ListWatchers(context.Context, *ListWatchersRequest) (*ListWatchersResponse, error)
 	// Counts the requests on all members for a while, and returns the busiest clients and paths.
 	Top(context.Context, *TopRequest) (*TopResponse, error)

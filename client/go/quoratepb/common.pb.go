@@ -388,7 +388,7 @@ func (ErrorKind) EnumDescriptor() ([]byte, []int) {
 type ErrorCause int32
 
 const (
-	// The member is older than 0.8.0, and sends no causes.
+	// Members do not send this value.
 	ErrorCause_ERROR_CAUSE_UNSPECIFIED ErrorCause = 0
 	// The kind says all that is known. Treat an unknown cause like this one.
 	ErrorCause_ERROR_CAUSE_OTHER ErrorCause = 1

@@ -87,7 +87,7 @@ type TopResponse struct {
 	Clients []*LoadEntry `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
 	// The load on each path prefix. Most requests first.
 	Paths []*LoadEntry `protobuf:"bytes,3,rep,name=paths,proto3" json:"paths,omitempty"`
-	// The members whose load is missing, because they did not respond or run an older release.
+	// The members whose load is missing, because they did not respond.
 	MissingMembers []uint64 `protobuf:"varint,4,rep,packed,name=missing_members,json=missingMembers,proto3" json:"missing_members,omitempty"`
 	// The load of each session, which is named by its id and its client. "(no session)" sums up the other requests.
 	Sessions      []*LoadEntry `protobuf:"bytes,5,rep,name=sessions,proto3" json:"sessions,omitempty"`
@@ -284,7 +284,7 @@ type ListEventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The events, oldest first. One that several members have recorded is listed once.
 	Events []*ClusterEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	// The members whose records are missing, because they did not respond or run an older release.
+	// The members whose records are missing, because they did not respond.
 	MissingMembers []uint64 `protobuf:"varint,2,rep,packed,name=missing_members,json=missingMembers,proto3" json:"missing_members,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1045,7 +1045,7 @@ type ListLocksResponse struct {
 	Locks []*LockInfo `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
 	// Whether another page follows.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// Always 0. Release 0.5.0 counted here the locks that it hid from operators.
+	// Always 0.
 	Hidden        uint32 `protobuf:"varint,3,opt,name=hidden,proto3" json:"hidden,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

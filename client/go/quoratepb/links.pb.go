@@ -101,8 +101,7 @@ type Link struct {
 	// The server name expected in the remote members' certificates. Defaults to the endpoint's host.
 	ServerName string `protobuf:"bytes,5,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	// What the link imports: `service:NAME`, `service:NAMESPACE/*` or `service:*`, and `config:PREFIX` or
-	// `config:*`. If empty, it imports whatever the identity `link:NAME` could create in this cluster. Requires
-	// cluster version 3.
+	// `config:*`. If empty, it imports whatever the identity `link:NAME` could create in this cluster.
 	Accept        []string `protobuf:"bytes,6,rep,name=accept,proto3" json:"accept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -999,8 +999,7 @@ type List struct {
 	WithData bool `protobuf:"varint,5,opt,name=with_data,json=withData,proto3" json:"with_data,omitempty"`
 	// Register a one-shot child watch with this id, if the read succeeds.
 	WatchId *uint64 `protobuf:"varint,6,opt,name=watch_id,json=watchId,proto3,oneof" json:"watch_id,omitempty"`
-	// A hint to omit the children that have exactly this data. It applies only if `with_data` is the one other option,
-	// and members up to release 0.5.0 ignore it.
+	// A hint to omit the children that have exactly this data. It applies only if `with_data` is the one other option.
 	ExceptData    []byte `protobuf:"bytes,7,opt,name=except_data,json=exceptData,proto3,oneof" json:"except_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

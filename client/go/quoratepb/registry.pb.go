@@ -287,7 +287,7 @@ type RingKey int32
 const (
 	// `address:port`. An instance that returns at another address gets other keys.
 	RingKey_RING_KEY_ADDRESS RingKey = 0
-	// The instance's id, so that it keeps its keys at any address. Needs cluster version 7.
+	// The instance's id, so that it keeps its keys at any address.
 	RingKey_RING_KEY_ID RingKey = 1
 )
 
@@ -436,7 +436,7 @@ type Instance struct {
 	// several checks, use `checks`.
 	Check *HealthCheck `protobuf:"bytes,17,opt,name=check,proto3" json:"check,omitempty"`
 	// Health checks, at most 32 including `check`. The instance's health is the worst of theirs. A single check
-	// that `check` can express is returned there instead. Requires cluster version 3.
+	// that `check` can express is returned there instead.
 	Checks []*InstanceCheck `protobuf:"bytes,18,rep,name=checks,proto3" json:"checks,omitempty"`
 	// Tags for filtering: at most 1,024. Order and duplicates are kept. Requires cluster
 	// version 3.
@@ -453,7 +453,7 @@ type Instance struct {
 	// from a Kubernetes cluster whose syncer is gone. Use it only if there is no other instance.
 	Stale bool `protobuf:"varint,24,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Never send traffic to the instance while it is critical, even in panic mode. Set this if a failing check is
-	// normal, as it is for the replicas of a primary. Requires cluster version 3.
+	// normal, as it is for the replicas of a primary.
 	NoPanic bool `protobuf:"varint,25,opt,name=no_panic,json=noPanic,proto3" json:"no_panic,omitempty"`
 	// For MODE_MAINTENANCE: the operator's reason.
 	MaintenanceReason string `protobuf:"bytes,26,opt,name=maintenance_reason,json=maintenanceReason,proto3" json:"maintenance_reason,omitempty"`
@@ -2209,7 +2209,7 @@ type SetModeRequest struct {
 	Mode Mode `protobuf:"varint,4,opt,name=mode,proto3,enum=quorate.v1.Mode" json:"mode,omitempty"`
 	// For MODE_DRAINING: the time until the cluster removes the instance, at most 1 h; 0 means no limit.
 	DrainWindowMs uint32 `protobuf:"varint,5,opt,name=drain_window_ms,json=drainWindowMs,proto3" json:"drain_window_ms,omitempty"`
-	// For MODE_MAINTENANCE: a reason to show with the instance. Requires cluster version 3.
+	// For MODE_MAINTENANCE: a reason to show with the instance.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// An idempotency key, with which a retry does not undo a later change of the mode.
 	RequestId *RequestId `protobuf:"bytes,14,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -3285,10 +3285,10 @@ func (*GetFeaturesRequest) Descriptor() ([]byte, []int) {
 	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{34}
 }
 
-// The features of the registry that depend on the cluster version.
+// The registry's features.
 type GetFeaturesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The cluster is at version 3 or later, and so supports tags, `checks` and `no_panic`.
+	// Always true: the cluster supports tags, `checks` and `no_panic`.
 	Extended bool `protobuf:"varint,1,opt,name=extended,proto3" json:"extended,omitempty"`
 	// The rest of the grace period after a restore, in milliseconds, or 0. Until it ends, ephemeral instances may
 	// be missing, and a client should keep the instances that it knew before the restore.
@@ -3613,12 +3613,12 @@ type Policy struct {
 	// The panic threshold, in thousandths: if a smaller fraction of the instances is usable, clients use all of
 	// them. Defaults to 500.
 	PanicPermille *uint32 `protobuf:"varint,14,opt,name=panic_permille,json=panicPermille,proto3,oneof" json:"panic_permille,omitempty"`
-	// Sends requests to instance versions by their path and headers. Needs cluster version 3. If this field is
+	// Sends requests to instance versions by their path and headers. If this field is
 	// absent in SetPolicy, the service keeps its routes; an empty list removes them.
 	Routes *RouteList `protobuf:"bytes,15,opt,name=routes,proto3" json:"routes,omitempty"`
 	// How keys are assigned to instances. If this field is absent in SetPolicy, the service keeps its options.
 	Keys *KeyOptions `protobuf:"bytes,16,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The names that the instances must prove. Needs cluster version 5. If this field is absent in SetPolicy, the
+	// The names that the instances must prove. If this field is absent in SetPolicy, the
 	// service keeps its identity; one without names removes it.
 	Identity      *ServiceIdentity `protobuf:"bytes,17,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4402,7 +4402,7 @@ type SetPolicyRequest struct {
 	// version.
 	Version *int32 `protobuf:"varint,4,opt,name=version,proto3,oneof" json:"version,omitempty"`
 	// Whether the service must have no policy yet. If it has one, the call fails with ERROR_KIND_BAD_VERSION. Needs
-	// `policy`, and excludes `version`. Members before 0.5.0 ignore this field.
+	// `policy`, and excludes `version`.
 	IsFirst bool `protobuf:"varint,5,opt,name=is_first,json=isFirst,proto3" json:"is_first,omitempty"`
 	// Credentials of the caller.
 	Credentials   []*Credential `protobuf:"bytes,15,rep,name=credentials,proto3" json:"credentials,omitempty"`
@@ -4528,7 +4528,7 @@ func (x *SetPolicyResponse) GetZxid() uint64 {
 	return 0
 }
 
-// The options of a policy that concern keys. Releases up to 0.3.0 ignore them.
+// The options of a policy that concern keys.
 type KeyOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Prefer availability to ownership: a client may send a key to another instance if its owner fails or is busy.
@@ -4649,7 +4649,7 @@ func (x *OwnershipWarning) GetMessage() string {
 }
 
 // The identity of a service. Callers use TLS for all its instances, and accept a certificate only if it has one of
-// the names. Releases up to 0.4.0 ignore it.
+// the names.
 type ServiceIdentity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 16 SPIFFE ids or DNS names. In a response, no names mean that the stored identity is damaged, and that

@@ -87,7 +87,7 @@ type RegistryClient interface {
 	// health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
 	// does not exist: register again.
 	ReportCheck(ctx context.Context, in *ReportCheckRequest, opts ...grpc.CallOption) (*ReportCheckResponse, error)
-	// Returns which features of the registry the cluster version supports.
+	// Returns the registry's features, and its grace period after a restore.
 	GetFeatures(ctx context.Context, in *GetFeaturesRequest, opts ...grpc.CallOption) (*GetFeaturesResponse, error)
 	// Reports how many requests are waiting for a service, so that an autoscaler can start instances, even from
 	// zero. A report expires after one minute, so repeat it within that time.
@@ -305,7 +305,7 @@ type RegistryServer interface {
 	// health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
 	// does not exist: register again.
 	ReportCheck(context.Context, *ReportCheckRequest) (*ReportCheckResponse, error)
-	// Returns which features of the registry the cluster version supports.
+	// Returns the registry's features, and its grace period after a restore.
 	GetFeatures(context.Context, *GetFeaturesRequest) (*GetFeaturesResponse, error)
 	// Reports how many requests are waiting for a service, so that an autoscaler can start instances, even from
 	// zero. A report expires after one minute, so repeat it within that time.

@@ -323,7 +323,7 @@ type ShardSummary struct {
 	Placement ShardPlacement `protobuf:"varint,6,opt,name=placement,proto3,enum=quorate.v1.ShardPlacement" json:"placement,omitempty"`
 	// The ids of the instances that have not confirmed all their shards yet.
 	Loading []string `protobuf:"bytes,7,rep,name=loading,proto3" json:"loading,omitempty"`
-	// The instances that get no shards for now, because they died while loading some. Only release 0.6.0 waits.
+	// Always empty.
 	PassedOver []*PassedOverInstance `protobuf:"bytes,8,rep,name=passed_over,json=passedOver,proto3" json:"passed_over,omitempty"`
 	// How many times in a row each instance has died while loading shards, by its id.
 	FailedLoads   map[string]uint32 `protobuf:"bytes,9,rep,name=failed_loads,json=failedLoads,proto3" json:"failed_loads,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`

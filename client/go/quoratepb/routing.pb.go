@@ -46,7 +46,7 @@ type WatchRoutingRequest struct {
 	// first response waits until the instances have had time to register again.
 	KnownVersion *uint64 `protobuf:"varint,4,opt,name=known_version,json=knownVersion,proto3,oneof" json:"known_version,omitempty"`
 	// The `digest` that came with `known_version`, from any member. If this member still has that table, the first
-	// response is no snapshot: it has only the changes since, and may be empty. Members before 0.9.0 ignore this.
+	// response is no snapshot: it has only the changes since, and may be empty.
 	KnownDigest *uint64 `protobuf:"fixed64,5,opt,name=known_digest,json=knownDigest,proto3,oneof" json:"known_digest,omitempty"`
 	// Credentials of the caller.
 	Credentials   []*Credential `protobuf:"bytes,15,rep,name=credentials,proto3" json:"credentials,omitempty"`

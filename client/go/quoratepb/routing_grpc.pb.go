@@ -41,7 +41,7 @@ const (
 // Serves the routing tables of services.
 type RoutingClient interface {
 	// Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
-	// caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+	// caller must be allowed to read all instances.
 	Watch(ctx context.Context, in *WatchRoutingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchRoutingResponse], error)
 }
 
@@ -79,7 +79,7 @@ type Routing_WatchClient = grpc.ServerStreamingClient[WatchRoutingResponse]
 // Serves the routing tables of services.
 type RoutingServer interface {
 	// Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
-	// caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+	// caller must be allowed to read all instances.
 	Watch(*WatchRoutingRequest, grpc.ServerStreamingServer[WatchRoutingResponse]) error
 	mustEmbedUnimplementedRoutingServer()
 }

@@ -63,10 +63,9 @@ type ZnodesClient interface {
 	// Lists children in name order. A large list is split into several messages, all from one consistent
 	// snapshot.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListResponse], error)
-	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
-	// release 0.6.0.
+	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error)
-	// Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+	// Reads one page of a node's recent changes from the change log, newest first.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// Reads the ACL.
 	GetAcl(ctx context.Context, in *GetAclRequest, opts ...grpc.CallOption) (*GetAclResponse, error)
@@ -256,10 +255,9 @@ type ZnodesServer interface {
 	// Lists children in name order. A large list is split into several messages, all from one consistent
 	// snapshot.
 	List(*ListRequest, grpc.ServerStreamingServer[ListResponse]) error
-	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
-	// release 0.6.0.
+	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic.
 	Scan(context.Context, *ScanRequest) (*ScanResponse, error)
-	// Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+	// Reads one page of a node's recent changes from the change log, newest first.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// Reads the ACL.
 	GetAcl(context.Context, *GetAclRequest) (*GetAclResponse, error)

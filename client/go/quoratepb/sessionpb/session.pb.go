@@ -248,7 +248,7 @@ type Connect struct {
 	Credentials []*quoratepb.Credential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	// The session may make claims, and counts against its team's budget only while it has an ephemeral node. While the
 	// disks are full, its writes are rejected, and a new stream is read-only. Set it on all streams of the session or on
-	// none. Before cluster version 8, it is refused with ERROR_KIND_UNIMPLEMENTED.
+	// none.
 	WithClaims bool `protobuf:"varint,5,opt,name=with_claims,json=withClaims,proto3" json:"with_claims,omitempty"`
 	// The events of watches that set `with_value` carry values of any size.
 	WholeValues   bool `protobuf:"varint,6,opt,name=whole_values,json=wholeValues,proto3" json:"whole_values,omitempty"`
