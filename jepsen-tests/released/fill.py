@@ -246,7 +246,7 @@ FRESH: list[list[str] | tuple[list[str], str]] = [
     ["create", "-s", "/b/s-", "x"],
     ["create", "--container", "/k"],
     ["create", "--ttl", "1h", "/t", "x"],
-    ["create", "/closed", "x", "--acl", "digest:nobody:x:r"],
+    ["create", "/closed", "x", "--acl", "digest:nobody:AAAAAAAAAAAAAAAAAAAAAAAAAAA=:r"],
     ["get", "/a"],
     ["get", "--raw", "/a"],
     ["get", "--stat", "/a"],

@@ -115,7 +115,8 @@ impl Failure {
 
     /// Creates the error of a command whose result lacks the parts that its warnings name.
     pub(crate) fn incomplete(code: u8) -> Failure {
-        Failure::new("incomplete", code, "the result is incomplete")
+        let kind = if code == DENIED { "no_auth" } else { "incomplete" };
+        Failure::new(kind, code, "the result is incomplete").with_hint("the warnings name what is missing")
     }
 
     /// Creates a general error with an exit code that follows the conventions of shells.
