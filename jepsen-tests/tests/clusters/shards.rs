@@ -137,9 +137,10 @@ fn operators_see_holders_and_moves_and_cannot_split_a_sharded_service() -> Resul
             assert_eq!(&shown["shards"][field], value);
         }
 
-        for line in
-            ["service policy store --split v1=1", r#"set /quorate/registry/default/store/shards {"count":2}"#]
-        {
+        for line in [
+            "service policy store --split v1=1 --force",
+            r#"set /quorate/registry/default/store/shards {"count":2}"#,
+        ] {
             let output = quorate(line).await;
             assert!(
                 !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" shards"),

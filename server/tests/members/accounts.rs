@@ -117,7 +117,7 @@ async fn commands_report_access_that_continues_or_is_lost() {
         ("ann", "config export shop --to eats --stop", 3),
         ("shop", "service export shop/web --to eats --stop", 3),
         ("shop", "service export shop/web --to east --stop", 0),
-        ("shop", "service export shop/web --to east --stop", 0),
+        ("shop", "service export shop/web --to east --stop", 3),
     ] {
         assert_eq!(
             cluster.try_as(client, &format!("quorate {command}")).await.status.code(),
@@ -176,7 +176,7 @@ fn an_admin_can_revoke_access_below_the_disk_reserve() {
         retry is_full
         admin role revoke shop token:ci; admin token revoke ci
         echo another-password | admin user passwd bob; admin user remove bob
-        admin role allow shop r /apps; admin policy set --default-access deny"#,
+        admin role allow shop r /apps --force; admin policy set --default-access deny"#,
         port + 1,
         port + 2
     );

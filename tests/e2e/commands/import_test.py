@@ -130,5 +130,5 @@ def test_an_import_from_keeper_repeats_no_sequence_number(member: Cluster) -> No
     # Once there is an admin, other callers import without bulk writes.
     member.superuser("delete", "-r", "/tables")
     member.superuser("role", "grant", "admin", "digest:root:secret")
-    cli.run(*import_from(keeper.RECENT, 1))
+    cli.run(*import_from(keeper.RECENT, 1), "--force")
     cli.expect(3, "get", "/keeper")

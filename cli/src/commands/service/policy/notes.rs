@@ -94,7 +94,7 @@ pub(super) async fn warn_of_ring_key(context: &mut Context, service: &ServiceNam
     }
     if !listed.is_ok_and(|listed| listed.silent.is_empty()) {
         output
-            .warn("cannot list all xDS clients; `quorate xds clients` warns of those that name other owners");
+            .note("cannot list all xDS clients; `quorate xds clients` warns of those that name other owners");
     }
 }
 
