@@ -47,17 +47,17 @@ def test_find_and_du_report_nodes_and_name_what_is_denied(cluster: Site) -> None
             ("--kind ephemeral", ["held"]),
             (f"--owner {client.client_id[0]:#x}", ["held"]),
         ):
-            found = cluster.team.run("find", "/apps/t", *conditions.split())
+            found = cluster.team.run("find", "/apps/t", *conditions.split(), codes=(6,))
             assert found.stdout.split() == [f"/apps/t/{path}" for path in expected], conditions
             assert "/apps/t/hidden" in found.stderr
     cluster.team.run("find", "/apps/t", "--kind", "container", codes=(6,))
     assert json.loads(cluster.admin.run("-o", "json", "find", "/apps/t", "--kind", "container").stdout)["path"] == "/apps/t/a-b"
-    for caller, total in ((cluster.admin, 2015), (cluster.team, 2009)):
-        usage = json.loads(caller.run("-o", "json", "du", "/apps/t", "--depth", "2", "--limit", "2").stdout)
+    for caller, total, code in ((cluster.admin, 2015, 0), (cluster.team, 2009, 6)):
+        usage = json.loads(caller.run("-o", "json", "du", "/apps/t", "--depth", "2", "--limit", "2", codes=(code,)).stdout)
         largest = [(subtree["path"], subtree["bytes"], subtree["nodes"]) for subtree in usage["subtrees"]]
         assert (usage["bytes"], usage["nodes"], largest) == (total, 7, [("/apps/t/a", 2006, 4), ("/apps/t/a/deep", 2000, 2)])
         caller.run("du", "/apps/missing", codes=(3,))
-    assert lines(cluster, "tree", "/apps/t") == [
+    assert cluster.team.run("tree", "/apps/t", codes=(6,)).stdout.splitlines() == [
         "/apps/t",
         "├── a",
         "│   ├── deep",
@@ -67,7 +67,7 @@ def test_find_and_du_report_nodes_and_name_what_is_denied(cluster: Site) -> None
         "└── hidden (not readable)",
         "6 nodes",
     ]
-    tree = json.loads(lines(cluster, "-o", "json", "tree", "/apps/t")[0])
+    tree = json.loads(cluster.team.run("-o", "json", "tree", "/apps/t", codes=(6,)).stdout)
     assert tree["nodes"] == 6 and tree["children"][0]["children"][0]["children"][0]["name"] == "large"
 
 
@@ -102,7 +102,8 @@ def test_the_shell_resolves_relative_paths(cluster: Site) -> None:
 
 def test_copies_take_paths_as_they_are_typed(cluster: Site) -> None:
     cluster.team.run("create", "--parents", "/apps/typed/a/value", "x" * 300 + "1")
-    cluster.team.run("cp", "/apps/typed/a/", "/apps/typed/b/")
+    cluster.team.run("cp", "/apps/typed/a/", "/apps/typed/b/", codes=(2,))
+    cluster.team.run("cp", "/apps/typed/a", "/apps/typed/b")
     cluster.team.run("set", "/apps/typed/b/value", "x" * 300 + "2")
     assert re.search('"…x+1" -> "…x+2"', cluster.team.run("diff", "/apps/typed/a/", "/apps/typed/b/", codes=(4,)).stdout)
     exported = run(cluster.team.command("shell"), "cd /apps/typed/a\nexport file -\ncp value stage:copy\n")

@@ -60,8 +60,8 @@ def test_nothing_that_a_release_stored_is_missing(release):
         if version >= (0, 2):
             anonymous.denial("get", "/apps/shop")
             assert read("/apps/shop", "digest:ann:secret") == "closed"
-            assert "west" in anonymous.run("link", "list")
-            check_backup(data / "backup")
+            assert "west" in superuser.run("link", "list")
+            check_backup(superuser, data / "backup")
         if version >= (0, 3):
             assert read("/apps/pay/ledger", "token:" + (data / "token").read_text().strip()) == "7"
             assert read("/apps/pay/ledger", "user:bea:a long password") == "7"
@@ -105,10 +105,10 @@ def check_commands(superuser, recorded):
         assert_contains(superuser(*COMMANDS[name].split()), expected, name)
 
 
-def check_backup(backup):
+def check_backup(superuser, backup):
     anonymous.run("backup", "verify", "--from", backup)
     anonymous.run("delete", "/after-the-checkpoint")
-    anonymous.run("backup", "restore", "--from", backup, "--subtree=/after-the-checkpoint")
+    superuser.run("backup", "restore", "--from", backup, "--subtree=/after-the-checkpoint")
     assert read("/after-the-checkpoint") == "yes"
 
 
