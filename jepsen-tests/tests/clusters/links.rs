@@ -259,7 +259,7 @@ fn a_value_is_mirrored_by_content_after_each_restore_of_one_backup() -> Result<(
         }
         // Only an admin's copy can change a value without a revision.
         run_json(&west, "create /direct direct").await?;
-        run_json(&west, "cp /direct /quorate/config/db").await?;
+        run_json(&west, "cp /direct /quorate/config/db --overwrite").await?;
         wait(&east, "config get db", |value| value["data"] == "direct").await.map(drop)
     })
 }
