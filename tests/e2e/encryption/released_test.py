@@ -15,7 +15,8 @@ def test_a_released_backup_restores_only_with_its_key(cluster, work, release):
     run("tar", "--extract", "--file", FIXTURES / release / "encrypted.tar.gz", "--directory", work)
     source = f"--from={work}/encrypted/backup"
     key = f"--decrypt-with={work}/encrypted/key.txt"
-    restore = ["backup", "restore", source, "--subtree=/after-the-checkpoint"]
+    # The backup is another cluster's.
+    restore = ["backup", "restore", source, "--subtree=/after-the-checkpoint", "--force"]
     assert "--decrypt-with" in cluster.cli.attempt(*restore).stderr
     cluster.cli.run("backup", "verify", source, key)
     cluster.cli.run(*restore, key)

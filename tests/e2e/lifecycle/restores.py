@@ -82,9 +82,10 @@ def restore_cluster(site: Deployment) -> None:
     site.load.go_back_to(named)
     run(restore, first)
     add_other_members(site)
-    # Step 4: the revoked token is valid again.
-    query(*site.invalid_logins[-1], "auth")
-    replace_token(site)
+    # The revoked token stays so, and its replacement is younger than the restore point.
+    assert query("token", "list")["tokens"] == []
+    site.invalid_logins.append([f"--auth=token:{Path('ci.token').read_text().strip()}"])
+    run("quorate token create ci --ttl 90d >ci.token")
     start_new_backup(site)
 
 

@@ -45,8 +45,8 @@ def kinds(cluster: Site, top: str) -> dict[str, tuple[str | None, int]]:
     return {node["path"]: (node.get("kind"), node["stat"]["version"]) for node in nodes}
 
 
-def paths_of(caller: Caller, other: Site, top: str) -> dict[str, Callable[[], object]]:
-    """Saves the subtree at `top` in every way. Returns the ways to bring it back."""
+def paths_of(caller: Caller, other: Site, top: str) -> dict[str, Callable[..., object]]:
+    """Saves the subtree at `top` in every way. Returns the ways to bring it back, which take the options of a copy."""
     cluster, remote = caller.site, ["--path", top, "--zookeeper-auth", f"digest:{PASSWORD}", "--delete"]
     backup, snapshot, file = (cluster.directory / f"{top.split('/')[-1]}.{ending}" for ending in ("backup", "snap", "json"))
     cluster.admin.run("backup", "run", "--once", "--to", backup)
@@ -57,14 +57,16 @@ def paths_of(caller: Caller, other: Site, top: str) -> dict[str, Callable[[], ob
     download = caller.console("GET", f"path={top}")
     for saved in (f"@{file}", f"@{snapshot}", f"{top}-copy"):
         assert caller.run("diff", top, saved).stdout == ""
+    # Only an admin's import keeps the counters.
+    import_zookeeper = ["import", "zookeeper", "--from", other.zookeeper, *remote]
     return {
-        "restore": lambda: caller.run("backup", "restore", "--from", backup, "--subtree", top, "--delete"),
-        "snapshot": lambda: caller.run("cp", f"@{snapshot}", top, "--delete"),
-        "file": lambda: caller.run("import", "file", file, "--path", top, "--delete"),
-        "cp": lambda: caller.run("cp", f"{top}-copy", top, "--delete"),
-        "console": lambda: caller.console("POST", f"path={top}", download),
-        "import zookeeper": lambda: caller.run("import", "zookeeper", "--from", other.zookeeper, *remote),
-        "export zookeeper": lambda: other.team.run("export", "zookeeper", "--to", cluster.zookeeper, *remote),
+        "restore": lambda *_: caller.run("backup", "restore", "--from", backup, "--subtree", top, "--delete"),
+        "snapshot": lambda *force: caller.run("cp", f"@{snapshot}", top, "--delete", *force),
+        "file": lambda *force: caller.run("import", "file", file, "--path", top, "--delete", *force),
+        "cp": lambda *force: caller.run("cp", f"{top}-copy", top, "--delete", *force),
+        "console": lambda *_: caller.console("POST", f"path={top}", download),
+        "import zookeeper": lambda *force: caller.run(*import_zookeeper, *(force if caller is cluster.admin else ["--force"])),
+        "export zookeeper": lambda *_: other.team.run("export", "zookeeper", "--to", cluster.zookeeper, *remote),
     }
 
 
@@ -94,7 +96,8 @@ def test_a_random_tree_comes_back_along_every_path(cluster: Site, stack) -> None
 
                     grow(client, top, choices)
                     assert caller.run("diff", top, f"{top}-copy", codes=(4,)).stdout
-                    bring_back()
+                    # The saved ACLs may be wider than the new ones.
+                    bring_back("--force")
                     found = read(client, top)
                     if name == "console":
                         found = {path: found[path] for path in expected}
