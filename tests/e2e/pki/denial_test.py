@@ -42,7 +42,7 @@ COMMANDS = {
     "standby": ("lock /apps/shop/queue --session-timeout 40s -- true", ""),
     "candidate": ("elect /apps/shop/queue --session-timeout 40s -- true", ""),
     "backup": ("backup run --to backup-USER", "snapshot"),
-    "import": ("import zookeeper --from SOURCE --path /apps/shop/copy --follow", ""),
+    "import": ("import zookeeper --from SOURCE --path /apps/shop/copy --follow --force", ""),
 }
 ROUTES = [("console", "/api/node?path=/apps/shop"), ("consul", "/v1/agent/service/register?ns=shop")]
 PROMETHEUS = ("http", "/v1/prometheus/targets?namespace=shop&service=db")

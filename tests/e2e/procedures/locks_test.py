@@ -70,7 +70,7 @@ def save(site: Site, other: Site, top: str) -> dict[str, list[object] | bytes]:
         "cp from a snapshot": ["cp", f"@{snapshot}", top, "--delete"],
         "cp": ["cp", copy, top, "--delete"],
         "import file": ["import", "file", file, "--path", top, "--delete"],
-        "import zookeeper": ["import", "zookeeper", "--from", other.zookeeper, *remote],
+        "import zookeeper": ["import", "zookeeper", "--from", other.zookeeper, *remote, "--force"],
         "the console's import": site.team.console("GET", f"path={top}"),
     }
 
