@@ -10,7 +10,7 @@ use quorate_core::registry::locality::Locale;
 use quorate_core::registry::policy::Split;
 use quorate_core::registry::{
     Alias, Balancing, Catalog, Check, CheckKind, CheckState, Entry, Health, HealthCheck, Import, Imported,
-    Instance, Mode, Policy, Probe, Service, ServiceName, registration,
+    Instance, Mode, Policy, Probe, Service, ServiceName, registration, source,
 };
 use quorate_core::ring::hash_key;
 use quorate_core::tree::znode::Stat;
@@ -182,7 +182,14 @@ fn add_changes(digest: &mut Digest, generator: &mut Generator, service: &Service
         &instance.encode(),
     ));
     digest.add_write(registration::register(service, &instance, Some(SessionId(7)), Some(entry)));
-    digest.add_write(registration::change_mode(service, entry, &instance, generator.one_in(2)));
+    let has_marker = generator.one_in(2);
+    let is_persistent = entry.owner == SessionId(0) && source::of(&entry.instance).is_none();
+    if is_persistent && !has_marker && instance.mode == Mode::Maintenance {
+        // Today's write has a second step, for a maintenance node. The record must still be the same.
+        digest.add_write(registration::change(service, entry, &instance));
+    } else {
+        digest.add_write(registration::change_mode(service, entry, &instance, has_marker));
+    }
 }
 
 fn add_traffic(digest: &mut Digest, service: &Service) {

@@ -173,7 +173,7 @@ pub fn run(options: Options) -> Result<(), ServerError> {
             data_dir: Some(directory.join(format!("member-{index}"))),
             initial_cluster: Some(initial_members.clone()),
             cluster_name: Some(CLUSTER.into()),
-            // Only this machine reaches the ports.
+            // A cluster for trying things out needs no roles. It listens on loopback, unless --listen says otherwise.
             admin_access: Some(AdminAccess::Anyone),
             client_listen: Some(at(client)),
             peer_listen: Some(format!("127.0.0.1:{peer}")),

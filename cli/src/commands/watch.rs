@@ -266,7 +266,7 @@ async fn show(context: &mut Context, event: v1::WatchEvent, handler: Option<&Han
     context.output.show(&line, |style| {
         let value = match (&data, is_kept) {
             (Some(data), _) if !data.is_empty() => format!("  {}", style.dim(&excerpt(data, 60))),
-            (_, false) => format!("  {}", style.dim("(data too large; use `quorate get`)")),
+            (_, false) => format!("  {}", style.dim("(data not included; use `quorate get`)")),
             _ => String::new(),
         };
         format!("{:>10}  {}  {}{value}", line.zxid, colour(style, &format!("{name:<8}")), line.path)

@@ -98,12 +98,14 @@ pub fn put<'a>(
     // A value that was copied without its version has revisions from this number on. They are older than all others.
     let mut stored: Vec<u32> = children.into_iter().filter_map(parse_revision).collect();
     stored.sort_by_key(|stored| (*stored < revision, *stored));
-    let collisions = usize::from(stored.first() == Some(&revision));
-    let surplus = (stored.len() + 1).saturating_sub(REVISIONS as usize).max(collisions);
+    if stored.first() == Some(&revision) {
+        operations.push(delete(revision_path(name, stored.remove(0))?));
+    }
+    operations.push(create(revision_path(name, revision)?, value, AclEntry::open()));
+    let surplus = (stored.len() + 1).saturating_sub(REVISIONS as usize);
     for oldest in stored.into_iter().take(surplus) {
         operations.push(delete(revision_path(name, oldest)?));
     }
-    operations.push(create(revision_path(name, revision)?, value, AclEntry::open()));
     Ok((revision, operations))
 }
 

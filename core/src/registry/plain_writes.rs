@@ -12,7 +12,7 @@ use super::source::{self, SourceRecord};
 use super::{Instance, KeyOptions, Policy, ServiceIdentity, configuration, routes, shards};
 use crate::access::acl::{Identity, Permissions};
 use crate::access::roles::{self, Line};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::operations::command::Operation;
 use crate::operations::reply::ReadResult;
 use crate::operations::request::{ChildFields, ReadRequest};
@@ -40,6 +40,14 @@ pub fn needs_check(operation: &Operation) -> bool {
 /// `BadArguments` or `TooLarge`, with the command that makes such a change.
 pub fn check(state: &State, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
     for step in own_steps(operation) {
+        // A revision has an open ACL, but a rollback makes it the value.
+        if let Rights::Node(permission) = step.rights
+            && [Permissions::WRITE, Permissions::ADMIN].contains(&permission)
+            && state.value_denies(step.path, permission, identities)
+        {
+            let detail = format!("the ACL of {} also protects its revisions", excerpt(parent(step.path)));
+            return Err(Error::new(ErrorKind::NoAuth, detail));
+        }
         match step.data {
             Some(data) if parent(step.path) == configuration::ROOT => {
                 check_value(state, operation, &step, data, identities)?;

@@ -54,11 +54,16 @@ impl State {
 
     /// Returns whether `path` is a revision of a configuration value whose ACL denies these identities READ.
     pub(super) fn hides_revision(&self, path: &str, identities: &[Identity]) -> bool {
+        self.value_denies(path, Permissions::READ, identities)
+    }
+
+    /// Returns whether `path` is a revision of a configuration value whose ACL denies these identities `permission`.
+    pub(crate) fn value_denies(&self, path: &str, permission: Permissions, identities: &[Identity]) -> bool {
         configuration::is_revision(path)
             && self
                 .tree
                 .lookup(path::parent(path))
-                .is_some_and(|value| !self.acl_grants(value, Permissions::READ, identities))
+                .is_some_and(|value| !self.acl_grants(value, permission, identities))
     }
 
     /// Returns the data of the node in `slot`, as a caller that may read the node sees it.
@@ -107,12 +112,12 @@ impl State {
         }
         let PastAccess { known_from, earlier } = &self.past_access;
         if zxid < *known_from {
+            // A path that no rule covers has always been open, or an admin has confirmed opening it.
             let Decision::Granted(rule) = self.access.decide(path, Permissions::READ, identities) else {
-                return false;
+                return self.access.permits_read(path, identities);
             };
-            return self
-                .system_node(&path::join(roles::ROOT, &rule.role))
-                .is_some_and(|(_, changed)| changed <= zxid);
+            let role = self.system_node(&path::join(roles::ROOT, &rule.role));
+            return role.is_some_and(|(_, changed)| changed <= zxid);
         }
         let then = earlier.iter().find(|(replaced_at, _)| zxid < *replaced_at);
         then.is_none_or(|(_, access)| access.permits_read(path, identities))

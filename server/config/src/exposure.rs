@@ -44,15 +44,15 @@ impl Settings {
     /// Returns whether the ports for gRPC, Consul's API and the console are open. They cannot require a ZooKeeper client's
     /// login, so by default they are closed if they would let in a client that ZooKeeper's port rejects.
     pub(super) fn accepts_grpc_clients(&self) -> bool {
+        self.grpc_clients.unwrap_or(!self.would_bypass_zookeeper_login())
+    }
+
+    pub(super) fn would_bypass_zookeeper_login(&self) -> bool {
         let has_zookeeper_port = self.zookeeper_listen.is_some() || self.zookeeper_tls_listen.is_some();
         let required = self.zookeeper_required_auth.as_deref().unwrap_or_default();
         let requires_login =
             !required.trim().is_empty() && required.split(',').all(|scheme| scheme.trim() != "ip");
-        let would_bypass = has_zookeeper_port
-            && requires_login
-            && !self.requires_certificates()
-            && !self.denies_by_default();
-        self.grpc_clients.unwrap_or(!would_bypass)
+        has_zookeeper_port && requires_login && !self.requires_certificates() && !self.denies_by_default()
     }
 
     fn requires_certificates(&self) -> bool {

@@ -88,7 +88,7 @@ impl Settings {
         };
         // Each key with its value, and the value that differs from its default.
         let switches = [
-            ("grpc_clients", self.grpc_clients, false),
+            ("grpc_clients", self.grpc_clients, self.would_bypass_zookeeper_login()),
             ("audit_reads", self.audit_reads, true),
             ("kerberos_remove_host", self.kerberos_remove_host, true),
             ("kerberos_remove_realm", self.kerberos_remove_realm, true),
@@ -104,7 +104,7 @@ impl Config {
     pub fn shared_security_settings(&self) -> Vec<String> {
         let shared = |line: &String| match line.split_once(" = ")? {
             (key @ ("audit_log" | "tls_crl" | "zookeeper_jaas_file"), _) => Some(format!("{key} = FILE")),
-            ("check_targets" | "zookeeper_required_auth" | "grpc_clients" | "audit_reads", _) => {
+            ("check_targets" | "zookeeper_required_auth" | "audit_reads", _) | ("grpc_clients", "false") => {
                 Some(line.clone())
             }
             _ => None,

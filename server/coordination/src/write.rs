@@ -43,6 +43,7 @@ use tracing::{Instrument, trace_span};
 pub(crate) use self::claimant::Claimant;
 use self::resends::{Event, Observed, Resends};
 use crate::Writes;
+use crate::access::how_to_grant;
 
 /// How long a write without a session waits for its result. Afterwards, a linearizable read settles its outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -197,7 +198,10 @@ impl Writes {
     pub(super) fn check_admin(&self, identities: &[Identity], resource: &str) -> Result<(), Error> {
         let is_admin = || self.local.with_state(|state| state.has_role(identities, Role::Admin));
         if self.authorizer.requires_roles() && !is_admin() {
-            return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin may change {resource}")));
+            return Err(Error::new(
+                ErrorKind::NoAuth,
+                format!("only the role admin may change {resource}; {}", how_to_grant(Role::Admin)),
+            ));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
 use quorate_admin::diagnostics::Scope;
 use quorate_coordination::Coordinator;
+use quorate_coordination::access::how_to_grant;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
@@ -116,11 +117,7 @@ impl Administration {
         if self.coordinator.view().with_state(|state| state.has_role(identities, role)) {
             return Ok(());
         }
-        let role = role.name();
-        let detail = format!(
-            "this operation needs the role {role}; an admin can grant it, and so can this command on a member's host: \
-             quorate --endpoints unix:DATA_DIR/admin.sock role grant {role} SCHEME:ID"
-        );
+        let detail = format!("this operation needs the role {}; {}", role.name(), how_to_grant(role));
         Err(Error::new(ErrorKind::NoAuth, detail))
     }
 }

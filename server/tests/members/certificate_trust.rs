@@ -63,6 +63,7 @@ impl Fixture {
         }
         let member = Member::start(&[
             ("--zookeeper-tls-listen", "127.0.0.1:TLS_PORT"),
+            ("--zookeeper-required-auth", "ip"),
             ("--client-tls", "required"),
             ("--tls-certificate", &path("own.pem")),
             ("--tls-key", &path("own.pem")),

@@ -19,6 +19,7 @@ use quorate_proto::xds::{
     ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
     DiscoveryResponse, Node, RouteConfiguration, RpcStatus,
 };
+use quorate_transport::security::AdminAccess;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -45,7 +46,12 @@ struct Member {
 
 async fn start() -> Member {
     let port = free_port();
-    let running = InProcess::start(Settings { client_listen: listen(port), ..Settings::default() }).await;
+    let running = InProcess::start(Settings {
+        client_listen: listen(port),
+        admin_access: Some(AdminAccess::Anyone),
+        ..Settings::default()
+    })
+    .await;
     let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL").connect_lazy();
     Member { channel, _running: running }
 }

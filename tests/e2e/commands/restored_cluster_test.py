@@ -85,3 +85,22 @@ def test_a_value_that_was_copied_without_its_version_can_be_changed(member: Clus
     for value in "xy":
         member.cli.run("config", "put", "new", value)
         assert member.cli.run("config", "get", "new", "--raw") == value
+
+
+def test_an_entry_without_a_value_keeps_the_nodes_data(member: Cluster, work: Path) -> None:
+    member.cli.run("put", "/app/a", "kept")
+    member.cli.run("put", "/app/b", "emptied")
+    (work / "tree").write_text('{"format": 1, "nodes": [{"path": "/a"}, {"path": "/b", "value": ""}, {"path": "/c"}]}')
+    member.cli.run("import", "file", work / "tree", "--path=/app")
+    assert [member.cli.run("get", f"/app/{name}") for name in "abc"] == ["kept", "", ""]
+
+
+def test_a_single_run_replaces_a_truncated_snapshot(member: Cluster, work: Path) -> None:
+    member.cli.run("create", "/app", "value")
+    zxid = back_up(member, work / "backup")
+    for _ in range(2):
+        member.cli.run("backup", "run", "--once", "--to", work / "backup")
+    [snapshot] = (work / "backup").glob("*.qsnap")
+    snapshot.write_bytes(snapshot.read_bytes()[:-1])
+    member.cli.run("backup", "run", "--once", "--to", work / "backup")
+    assert member.cli("backup", "restore", "--from", work / "backup", "--snapshot", work / "again")["zxid"] >= zxid

@@ -51,8 +51,8 @@ def test_a_stranger_gets_the_status_and_no_other_administration(member: Cluster,
     assert member.endpoints[0] in member.cli.run("cluster", "status")
     save = ["snapshot", "save", work / "snapshot"]
     assert "admin.sock role grant operator" in member.cli.denial(*save)
-    for command in "cluster check", "cluster upgrade", "quota set /a --nodes=1", "role grant admin world:anyone":
-        member.cli.denial(*command.split())
+    for command in "cluster check", "xds clients", "quota set /a --nodes=1", "role grant admin ip:127.0.0.1":
+        assert "admin.sock" in member.cli.denial(*command.split())
     member.superuser.run("role", "grant", "operator", "ip:127.0.0.1")
     member.cli.run(*save)
 
@@ -132,7 +132,9 @@ def test_a_revision_is_as_private_as_its_value(member: Cluster) -> None:
     member.cli.run(OWNER, "config", "put", "db", SECRET)
     read = ["config", "get", "db", "--revision=2", "--raw"]
     member.cli.denial(*read)
-    member.cli.denial("get", "/quorate/config/db/0000000002")
+    revision = "/quorate/config/db/0000000002"
+    for command in ["get", revision], ["set", revision, "forged"], ["acl", "set", revision, "ip:127.0.0.1:r"]:
+        member.cli.denial(*command)
     assert SECRET not in member.cli.attempt("history", "/quorate/config", "--recursive").stdout
     assert member.cli.run(OWNER, *read) == SECRET
 
@@ -149,6 +151,14 @@ def test_a_new_right_does_not_reveal_earlier_values(member: Cluster) -> None:
     assert SECRET not in shop.run("history", "/apps/pay/key")
     member.restart(0)
     assert SECRET not in shop.run("history", "/apps/pay/key")
+
+
+def test_changes_of_other_roles_do_not_hide_an_open_nodes_history(member: Cluster) -> None:
+    member.cli.run("create", "/open", "first")
+    member.cli.run("set", "/open", "second")
+    for host in range(20):
+        member.superuser.run("role", "grant", "reader", f"ip:10.1.1.{host}")
+    assert "first" in member.cli.run("history", "/open")
 
 
 def test_callers_cannot_read_a_checks_headers(member: Cluster) -> None:

@@ -33,6 +33,7 @@ impl Sink for PartialFile {
 pub struct Destination {
     path: PathBuf,
     kind: Kind,
+    may_overwrite: bool,
 }
 
 enum Kind {
@@ -60,7 +61,7 @@ impl Destination {
         let file = match fs::metadata(path) {
             _ if is_stdout => stdout(),
             Err(error) if path.is_symlink() => Err(error),
-            Err(_) => return Destination::file(path.into()),
+            Err(_) => return Ok(Destination { may_overwrite, ..Destination::file(path.into())? }),
             Ok(found) if !may_overwrite && !is_stream(&found) => {
                 return Err(Error::conflict(format!("{} already exists", path.display())));
             }
@@ -69,12 +70,12 @@ impl Destination {
         };
         let file = file.map_err(invalid)?;
         let path = if is_stdout { "standard output".into() } else { path.into() };
-        Ok(Destination { path, kind: Kind::Stream { file, is_stdout, has_begun: false } })
+        Ok(Destination { path, kind: Kind::Stream { file, is_stdout, has_begun: false }, may_overwrite })
     }
 
     /// Starts a regular file that will replace whatever is at `path`, even a link.
     pub fn file(path: PathBuf) -> Result<Destination> {
-        Ok(Destination { kind: Kind::File(PartialFile::create(&path)?), path })
+        Ok(Destination { kind: Kind::File(PartialFile::create(&path)?), path, may_overwrite: true })
     }
 
     /// Returns whether the snapshot goes to standard output, where nothing else may then be printed.
@@ -98,7 +99,12 @@ impl Destination {
     /// Makes the snapshot durable, and gives a file its name.
     pub fn finish(self) -> Result {
         match self.kind {
-            Kind::File(partial) => partial.finish(&self.path),
+            Kind::File(partial) if self.may_overwrite => partial.finish(&self.path),
+            // Another command may have written the file meanwhile.
+            Kind::File(partial) => match partial.finish_new(&self.path)? {
+                true => Ok(()),
+                false => Err(Error::conflict(format!("{} already exists", self.path.display()))),
+            },
             Kind::Stream { file, .. } if file.metadata().is_ok_and(|found| is_stream(&found)) => Ok(()),
             Kind::Stream { file, .. } => file.sync_all().map_err(|error| incomplete(&self.path, &error)),
         }

@@ -107,13 +107,23 @@ pub async fn verify(store: &Store, report: &dyn Report) -> Result<Verified> {
             verifier.record(file, loaded);
         }
     }
+    // A file with a wrong name is damaged, and proves no second history.
+    let mut replaced = Vec::new();
+    for file in abandoned {
+        let loaded = match file.object.is_snapshot() {
+            true => load_snapshot(store, &file.object).await?.map(drop),
+            false => load_segment(store, &file.object).await?.map(drop),
+        };
+        replaced.extend(verifier.record(&file, loaded).map(|()| file));
+    }
+
     let mut verified = verifier.verified;
     verified.ranges = ranges(&intact(&stored, &verified.damage));
     verified.gaps = verified.ranges.len().saturating_sub(1);
     let before_gaps = verified.ranges[..verified.gaps].iter();
     verified.gap_descriptions = before_gaps.filter_map(|range| gap_after(&stored, range.last)).collect();
     verified.last_gap = gap_after_last_range(&stored);
-    verified.fork = forks::describe(&abandoned);
+    verified.fork = forks::describe(&replaced);
     report.set_status("reading the labels");
     verified.encryption = Protection::of(store, &stored, true).await?;
     Ok(verified)

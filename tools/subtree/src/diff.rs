@@ -65,13 +65,14 @@ fn compare(Pair { path, source, target }: Pair) -> Option<Difference> {
         (None, after) => return after.map(|after| Difference::Added(after.image)),
     };
     let (has_acls, has_kinds) = (before.has_acl && after.has_acl, before.has_kind && after.has_kind);
+    let has_data = before.has_data && after.has_data;
     let (before, after) = (before.image, after.image);
     let is_same_acl = match is_masked(&before.acl) || is_masked(&after.acl) {
         true => masked(&before.acl) == masked(&after.acl),
         false => before.acl == after.acl,
     };
     let fields = [
-        ("data", before.data != after.data),
+        ("data", has_data && before.data != after.data),
         ("acl", has_acls && !is_same_acl),
         ("kind", has_kinds && kind_without_versions(&before) != kind_without_versions(&after)),
     ];

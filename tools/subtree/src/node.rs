@@ -10,6 +10,8 @@ use quorate_core::tree::znode::LOCK_TTL_MS;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     pub image: NodeImage,
+    /// False for an entry of a file that has no value.
+    pub has_data: bool,
     /// False for an entry of a file that has no ACL.
     pub has_acl: bool,
     /// False if a container or a TTL node would look persistent. Ephemeral nodes are always recognized.
@@ -30,7 +32,7 @@ impl Node {
 
     /// Wraps what a client can read of a node.
     pub fn without_kind(image: NodeImage) -> Node {
-        Node { image, has_acl: true, has_counters: true, ..Node::default() }
+        Node { image, has_data: true, has_acl: true, has_counters: true, ..Node::default() }
     }
 
     /// Stands for a node that the caller may not read.

@@ -342,7 +342,7 @@ impl<'a, E: Failure> Planner<'a, E> {
             || (!node.has_acl && !node.has_kind)
             || (image.data.is_none() && matches!(self.writer.mode(), Mode::ZooKeeper));
         let is_empty = |node: &NodeImage| node.data.as_ref().is_none_or(Bytes::is_empty);
-        if is_usage || (lacks_null && is_empty(image) && is_empty(live)) {
+        if !node.has_data || is_usage || (lacks_null && is_empty(image) && is_empty(live)) {
             image.data.clone_from(&live.data);
         }
         if !node.has_acl {

@@ -70,6 +70,6 @@ async fn reported_time(context: &mut Context, store: &Store, name: &str) -> Outc
     let report = status.backups.iter().find(|backup| backup.name == name && !backup.is_inherited);
     report.map(|backup| backup.time_ms).ok_or_else(|| {
         Failure::not_found(format!("no backup is registered as {name}"))
-            .with_hint("`quorate cluster status` lists the backups")
+            .with_hint("only the role reader can see the backups; `quorate cluster status` then lists them")
     })
 }

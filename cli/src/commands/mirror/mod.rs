@@ -122,6 +122,9 @@ pub struct MirrorArguments {
     /// List what would be written and what cannot be copied, without writing anything.
     #[arg(long)]
     dry_run: bool,
+    /// Copy although that loses versions and sequence counters, opens nodes to more clients, or exceeds a quota.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     security: SecurityArguments,
 }
@@ -157,8 +160,8 @@ pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
             });
         }
     };
-    let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
+    let MirrorArguments { path, delete, dry_run, force, security } = *arguments;
+    let options = CopyOptions { follow, force, ..options("--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::import(&source, &connect(context).await?, &context.api.admin, &options, progress).await?)
@@ -180,8 +183,8 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
     if follow {
         return Err(Failure::usage("--follow is only supported for import"));
     }
-    let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = options("--path", path, delete, dry_run)?;
+    let MirrorArguments { path, delete, dry_run, force, security } = *arguments;
+    let options = CopyOptions { force, ..options("--path", path, delete, dry_run)? };
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::export(source, &target, &options, progress).await?)

@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::commands::backup::keys::Encryption;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
+use crate::job::Signals;
 use crate::output::human::{now_ms, size, time};
 use crate::reporter::Reporter;
 
@@ -55,8 +56,12 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
     let may_be_stale = context.api.accepts_stale_data();
-    let saved =
-        download::newest(&mut context.api.admin, &mut destination, &keys, may_be_stale, &reporter).await?;
+    let mut signals = Signals::new()?;
+    // An interrupted download removes its temporary file when it is dropped.
+    let saved = tokio::select! {
+        saved = download::newest(&mut context.api.admin, &mut destination, &keys, may_be_stale, &reporter) => saved?,
+        _ = signals.next() => return Err(Failure::Silent(130)),
+    };
     drop(reporter);
     let mut document = SavedJson { file: file.display().to_string(), saved, time_ms: None, age_ms: None };
     destination.finish()?;

@@ -249,6 +249,8 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
     // This command grants access, so it also stays clear of what only may belong to another team.
     check_places(places_by_team(context, true).await?, &name, &places)?;
 
+    // A caller that is no admin fails here, before it has created any node.
+    add_lines(context, &name, &Vec::from_iter(members.into_iter().map(Line::Holder))).await?;
     // The team cannot create the parents that it shares with other teams. Create the nodes before the rules,
     // which exclude the admin too.
     for node in subtrees.iter().map(String::as_str).chain([configuration::ROOT]) {
@@ -265,8 +267,7 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
     // An admin may have changed the rules on what the team already owns.
     let new_places = places.iter().filter(|place| !owned.iter().flatten().any(|owned| owned == *place));
     let rules = new_places.map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
-    let lines: Vec<Line> = members.into_iter().map(Line::Holder).chain(rules).collect();
-    add_lines(context, &name, &lines).await?;
+    add_lines(context, &name, &Vec::from_iter(rules)).await?;
     let mut limits = limits.given();
     // An existing team keeps its limits. It has none yet if this command was interrupted.
     let quotas = context.api.admin.list_quotas().await?.quotas;

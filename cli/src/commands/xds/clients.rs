@@ -46,11 +46,9 @@ impl ClientJson {
 /// Asks each member for its clients.
 pub async fn list(context: &mut Context) -> Outcome<ClientsJson> {
     let v1::StatusResponse { members, member_id, .. } = context.api.admin.status().await?;
-    // The admin socket's rights do not apply on the client port, so ask its member through the socket.
-    let mut own = None;
-    if matches!(&context.api.names()[..], [only] if only.starts_with("unix:")) {
-        own = Some(context.api.admin.list_xds_clients().await?.clients);
-    }
+    // This call reports a denial. The admin socket's rights do not apply on the client port, so its result is kept.
+    let first = context.api.admin.list_xds_clients().await?.clients;
+    let mut own = matches!(&context.api.names()[..], [only] if only.starts_with("unix:")).then_some(first);
     let list = async |mut client: MemberClient| client.list_xds_clients(v1::ListXdsClientsRequest {}).await;
     let responses = context.api.ask_each(&members, STATUS_TIMEOUT, list).await;
     let mut document = ClientsJson { clients: Vec::new(), silent: Vec::new() };

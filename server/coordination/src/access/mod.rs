@@ -70,6 +70,15 @@ pub(crate) struct AccessControl {
     failed_logins: Mutex<RateLimiter<()>>,
 }
 
+/// Returns the advice for a caller that lacks `role`, even if the cluster has no admin yet.
+pub fn how_to_grant(role: Role) -> String {
+    format!(
+        "an admin can grant it, and so can this command on a member's host: \
+         quorate --endpoints unix:DATA_DIR/admin.sock role grant {} SCHEME:ID",
+        role.name()
+    )
+}
+
 impl Authorizer {
     /// Sets the audit log. Later calls have no effect.
     pub fn audit_to(&self, auditor: Arc<dyn Auditor>) {

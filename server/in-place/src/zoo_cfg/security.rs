@@ -163,8 +163,15 @@ pub(super) fn convert(file: &mut File, context: &Context<'_>, settings: &mut Set
     // ZooKeeper always enables `srvr`, and `isro` with its read-only mode, which a member always has.
     settings.zookeeper_commands =
         file.take("4lw.commands.whitelist").map(|words| format!("{words},srvr,isro"));
+    let is_secured = is_port_unified
+        || settings.zookeeper_tls_listen.is_some()
+        || settings.peer_tls.is_some()
+        || settings.zookeeper_required_auth.is_some()
+        || settings.zookeeper_jaas_file.is_some()
+        || settings.super_digest.is_some()
+        || settings.super_identities.is_some();
     // No ZooKeeper client can bypass ACLs with a snapshot, or change the membership without permission.
-    settings.admin_access = Some(AdminAccess::Roles);
+    settings.admin_access = is_secured.then_some(AdminAccess::Roles);
     Ok(())
 }
 
@@ -382,7 +389,7 @@ mod tests {
         let open = settings("clientPort=2181");
         assert_eq!(
             (open.client_tls, open.peer_tls, open.admin_access, open.grpc_clients),
-            (None, None, Some(AdminAccess::Roles), None)
+            (None, None, None, None)
         );
     }
 

@@ -30,6 +30,8 @@ pub enum Finding {
     Lost(String),
     /// The store holds a damaged `archive.json`, or does not accept a new one. A snapshot would not help.
     Unusable(Error),
+    /// A verification has found no damage in the snapshot that the latest point needs.
+    Verified,
     Pruned(Result<Deleted>),
 }
 
@@ -100,6 +102,10 @@ impl Inspector {
         self.pruning.start(async move { pruning::prune(&store, keep, &inventory, &*report).await });
     }
 
+    pub fn is_verifying(&self) -> bool {
+        self.verification.is_running()
+    }
+
     pub fn is_pruning(&self) -> bool {
         self.pruning.is_running()
     }
@@ -137,6 +143,7 @@ impl Inspector {
                     if let Some(snapshot) = damaged.filter(|snapshot| Some(snapshot) == self.inventory.base()) {
                         return Ok(Finding::Lost(format!("{} is damaged", snapshot.name())));
                     }
+                    return Ok(Finding::Verified);
                 }
                 deleted = self.pruning.result() => {
                     if let Some(keep) = self.next_pruning.take() {

@@ -305,7 +305,7 @@ impl<'a> Archiver<'a> {
                 .announce_gap("the members have purged the entries that follow the backup's last file");
         }
         // A job that runs every few minutes must not download a snapshot each time.
-        if !self.options.once
+        if (!self.options.once || self.store.is_directory())
             && !self.needs_snapshot
             && !self.snapshot.is_outdated(self.options.snapshot_every)
             && let Some(newest) = stored.into_iter().rfind(|file| file.object.is_snapshot())
@@ -424,7 +424,7 @@ impl<'a> Archiver<'a> {
             // could take up to a minute on an idle cluster.
             let is_complete =
                 self.options.once && !self.download.is_running() && self.next > Some(self.target_index);
-            if is_complete && !self.inspector.is_inspecting() {
+            if is_complete && !self.inspector.is_inspecting() && !self.inspector.is_verifying() {
                 self.store_pending().await?;
                 if self.restorable().is_some_and(|point| self.reported.is_none_or(|(last, _)| last < point)) {
                     self.inspector.inspect();
@@ -611,7 +611,7 @@ impl<'a> Archiver<'a> {
                 // Inspect again when the next report would be due.
                 self.reported = self.coverage.map(|coverage| (coverage, Instant::now()));
             }
-            Finding::Pruned(Ok(Deleted { files: 0, .. })) => {}
+            Finding::Verified | Finding::Pruned(Ok(Deleted { files: 0, .. })) => {}
             Finding::Pruned(Ok(Deleted { files, bytes })) => {
                 (self.on_event)(Event::Deleted { files, bytes })?
             }

@@ -169,6 +169,11 @@ impl Store {
         })
     }
 
+    /// Returns whether the files are in a directory, where reading one costs no download.
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
+    }
+
     /// Fails if another job has encrypted the backup, to which this one would add plaintext.
     pub(crate) async fn check_format(&self) -> Result {
         // A directory's lock keeps other jobs out.

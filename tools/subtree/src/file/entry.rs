@@ -20,7 +20,7 @@ use crate::tree::{absolute, relative};
 pub(super) struct Entry {
     /// The path relative to the subtree's root, such as `/a/b`. Empty for the root itself.
     path: String,
-    /// The data if it is UTF-8, or null. An entry without data stands for empty data.
+    /// The data if it is UTF-8, or null. An entry without data keeps that of an existing node.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     value: Option<Option<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,6 +136,7 @@ impl Entry {
         if self.denied {
             return Ok(Node::denied(path));
         }
+        let has_data = self.value.is_some() || self.base64.is_some();
         let data = match (self.value, self.base64) {
             (Some(Some(_)), Some(_)) => {
                 return Err("the node has both `value` and `base64`: specify only one".into());
@@ -167,6 +168,6 @@ impl Entry {
             image.validate(NEWEST_VERSION).map_err(|error| error.detail)?;
         }
         let has_kind = has_kinds || self.kind.is_some();
-        Ok(Node { image, has_acl, has_kind, has_counters, is_denied: false, line: None })
+        Ok(Node { image, has_data, has_acl, has_kind, has_counters, is_denied: false, line: None })
     }
 }
