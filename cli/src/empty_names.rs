@@ -17,7 +17,7 @@ const TEXTS: [&str; 6] = ["data", "text", "reason", "note", "keys", "line"];
 /// The options for which the manual gives the empty value a meaning, by command.
 const MEANINGFUL: [(&str, &[&str]); 3] = [
     ("service policy", &["split", "routes", "identity", "port", "failover_zones", "failover_clusters"]),
-    ("service register", &["cluster"]),
+    ("service register", &["cluster", "zone", "region", "release", "protocol"]),
     ("service scale", &["source"]),
 ];
 
@@ -74,6 +74,7 @@ fn check_value(command: &str, given: &ArgMatches, argument: &Arg, label: &str, v
     if is_path && value.contains("//")
         || is_address
             && value.split(',').any(|item| item.is_empty() || item.starts_with(':') || item.ends_with(':'))
+        || id == "endpoints" && value.split(',').any(has_empty_chroot_name)
         || is_service && value.starts_with('/')
         || value_name(argument).ends_with(",…") && value.split(',').any(str::is_empty)
     {
@@ -85,6 +86,16 @@ fn check_value(command: &str, given: &ArgMatches, argument: &Arg, label: &str, v
         return Err(Failure::usage(message).with_hint("name the child, or remove the trailing slash"));
     }
     Ok(())
+}
+
+/// Returns whether the path after an endpoint's address lacks a name. Only a URL may end in a bare slash.
+fn has_empty_chroot_name(endpoint: &str) -> bool {
+    let address = match endpoint.split_once("://") {
+        Some((_, address)) if address.matches('/').count() == 1 => return false,
+        Some((_, address)) => address,
+        None => endpoint,
+    };
+    !endpoint.starts_with("unix:") && (address.ends_with('/') || address.contains("//"))
 }
 
 fn forgives_slash(command: &str, given: &ArgMatches) -> bool {

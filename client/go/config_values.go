@@ -106,12 +106,24 @@ func (c *Client) planRevision(
 		}
 		change = append(change, OpCreate(path, data))
 	}
+	// A value that was copied without its version has revisions from this number on. They are older than all others.
+	var own []Op
+	collisions := 0
 	for _, child := range current.GetChildren() {
-		if _, err := strconv.ParseUint(child.Name, 10, 32); err == nil {
+		number, err := strconv.ParseUint(child.Name, 10, 32)
+		switch {
+		case err != nil:
+		case int(number) < revision:
+			own = append(own, OpDelete(path+"/"+child.Name, AnyVersion))
+		default:
 			history = append(history, OpDelete(path+"/"+child.Name, AnyVersion))
+			if int(number) == revision {
+				collisions = 1
+			}
 		}
 	}
-	surplus := max(0, len(history)+1-configRevisionsMax)
+	history = append(history, own...)
+	surplus := max(collisions, len(history)+1-configRevisionsMax)
 	history = append(history[:surplus], OpCreate(fmt.Sprintf("%s/%010d", path, revision), data))
 	return revision, change, history, err
 }

@@ -100,7 +100,10 @@ fn has_piped_input() -> bool {
     let mut input = [PollFd::new(&stdin, PollFlags::IN)];
     // The command before the pipe may be starting too.
     let timeout = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+    // A file that is partly read is the shell's own: a script, or the list of a loop.
+    let is_partly_read = rustix::fs::tell(&stdin).is_ok_and(|position| position > 0);
     !stdin.is_terminal()
+        && !is_partly_read
         && poll(&mut input, Some(&timeout)).is_ok()
         && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
 }

@@ -140,6 +140,10 @@ async fn run_line(
         }
         Some("cd") => {
             let path = words.get(1).map_or("/", String::as_str);
+            // Only completion, which a script lacks, has a reason to append a slash.
+            if signals.is_some() && path != "/" && (path.ends_with('/') || path.contains("//")) {
+                return Err(Failure::usage(format!("{path} has an empty part, as with an unset variable")));
+            }
             let path =
                 directory::resolve(if path.starts_with('/') { "/" } else { current }, &format!("./{path}"));
             Page::read(context, &path, None, false).await?;

@@ -190,7 +190,7 @@ pub fn remove<'a>(
     Ok(revisions.chain(current.map(|_| path.clone())).map(delete).collect())
 }
 
-fn revision_name(revision: u32) -> String {
+pub(crate) fn revision_name(revision: u32) -> String {
     format!("{revision:010}")
 }
 

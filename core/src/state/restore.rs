@@ -8,13 +8,17 @@ use std::collections::BTreeMap;
 
 use super::State;
 use crate::access::accounts::{TOKENS, USERS};
-use crate::access::acl::Identity;
+use crate::access::acl::{AclEntry, Identity};
 use crate::cluster::version as cluster_version;
 use crate::cluster::{ClusterRecord, Indexes};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::kv::layout;
-use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use crate::operations::command::{CloseReason, Command, Create, EntryHeader, Operation, Origin};
+use crate::registry::configuration;
 use crate::sessions::request_table::RequestTable;
+use crate::tree::node::Slot;
+use crate::tree::path;
+use crate::tree::znode::{CreateMode, Stat};
 use crate::watches::change_log::ChangeLog;
 
 /// The factor that converts the time of a restore, in milliseconds since the Unix epoch, into the restored
@@ -105,33 +109,74 @@ impl State {
     /// Takes over from a `later` state of the same cluster what a restore must not undo. Credentials that were revoked stay
     /// so, and no sequence number or version is handed out a second time.
     pub fn keep_irreversible_changes(&mut self, later: &State) {
-        for slot in Vec::from_iter(self.tree.occupied()) {
-            let Some(last) = later.tree.lookup(&self.tree.path(slot)).map(|slot| later.tree.node(slot))
-            else {
-                continue;
-            };
-            let node = self.tree.node_mut(slot);
-            node.creates = node.creates.max(last.creates);
-            // The last version stood for other data, so this data needs the next one.
-            let after = |own: i32, last: i32| if last > own { last.saturating_add(1) } else { own };
-            node.version = after(node.version, last.version);
-            node.aversion = after(node.aversion, last.aversion);
-            self.tree.reindex(slot);
-        }
-        self.start_clean();
-
+        let outdated_values = self.raise_counters(later);
+        let mut operations = self.later_revocations(later);
+        operations.extend(outdated_values.into_iter().map(|slot| self.current_revision(slot)));
         let header = EntryHeader { time: self.time, entropy: [0; 16] };
-        let parents = [TOKENS, USERS].into_iter().filter_map(|path| self.tree.lookup(path));
-        let credentials = parents.flat_map(|parent| self.tree.children(parent, None));
-        for path in Vec::from_iter(credentials.map(|slot| self.tree.path(slot))) {
-            let operation = match later.system_node(&path) {
-                None => Operation::Delete { path, version: -1 },
-                Some(last) if self.system_node(&path) == Some(last) => continue,
-                Some((hash, _)) => Operation::SetData { path, data: Some(hash.to_vec().into()), version: -1 },
-            };
+        for operation in operations {
             let identities = [Identity::superuser()].into();
             self.apply(&header, &Command { origin: Origin::Internal, identities, operation });
         }
+    }
+
+    /// Raises each node's counters beyond its later ones. Returns the configuration values whose revision has changed.
+    fn raise_counters(&mut self, later: &State) -> Vec<Slot> {
+        // A node that was deleted is known only to the change log, as far as that reaches back.
+        let mut last_stats: BTreeMap<Slot, Vec<Stat>> = BTreeMap::new();
+        let changes = later.changes_since(later.changes.floor).into_iter().flatten();
+        for change in changes.filter(|change| change.position.zxid > self.zxid) {
+            if let Some(slot) = self.tree.lookup(&change.path) {
+                last_stats.entry(slot).or_default().push(change.stat);
+            }
+        }
+        let mut values = Vec::new();
+        for slot in Vec::from_iter(self.tree.occupied()) {
+            let path = self.tree.path(slot);
+            let mut stats = last_stats.remove(&slot).unwrap_or_default();
+            stats.extend(later.tree.lookup(&path).map(|slot| later.tree.stat(slot)));
+            let node = self.tree.node_mut(slot);
+            let (version, aversion) = (node.version, node.aversion);
+            // The last version stood for other data, so this data needs the next one.
+            let after = |own: i32, last: i32| if last > own { last.saturating_add(1) } else { own };
+            for stat in stats {
+                let creates = stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
+                node.creates = node.creates.max(creates.cast_signed());
+                node.version = node.version.max(after(version, stat.version));
+                node.aversion = node.aversion.max(after(aversion, stat.aversion));
+            }
+            if node.version != version && path::parent(&path) == configuration::ROOT {
+                values.push(slot);
+            }
+            self.tree.reindex(slot);
+        }
+        self.start_clean();
+        values
+    }
+
+    /// Returns the writes that repeat the revocations and the changes of passwords that the `later` state has.
+    fn later_revocations(&self, later: &State) -> Vec<Operation> {
+        let parents = [TOKENS, USERS].into_iter().filter_map(|path| self.tree.lookup(path));
+        let revocation = |slot: Slot| {
+            let (path, own) = (self.tree.path(slot), self.tree.node(slot));
+            // A new account of the same name may be another person's, who must not get this one's roles.
+            match later.tree.lookup(&path).filter(|last| later.tree.node(*last).czxid == own.czxid) {
+                None => Some(Operation::Delete { path, version: -1 }),
+                Some(last) if later.tree.node(last).mzxid == own.mzxid => None,
+                Some(last) => Some(Operation::SetData { path, data: later.tree.data(last), version: -1 }),
+            }
+        };
+        parents.flat_map(|parent| self.tree.children(parent, None)).filter_map(revocation).collect()
+    }
+
+    /// Returns the write that adds the configuration value in `slot` to its own history.
+    fn current_revision(&self, slot: Slot) -> Operation {
+        let revision = configuration::revision_name(configuration::revision_of(self.tree.node(slot).version));
+        Operation::Create(Create {
+            path: path::join(&self.tree.path(slot), &revision),
+            data: self.tree.data(slot),
+            acl: AclEntry::open(),
+            mode: CreateMode::Persistent,
+        })
     }
 
     /// Gives every key the new cluster's first zxid, so that its `ModifyIndex` equals the index of a query for it.
@@ -159,14 +204,12 @@ fn first_zxid(zxid: Zxid, time: Timestamp, now: Timestamp) -> Zxid {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::acl::{AclEntry, Permissions};
+    use crate::access::acl::Permissions;
     use crate::error::ErrorKind;
     use crate::id::{AttachEpoch, MemberId, WriteNumber};
-    use crate::operations::command::Create;
     use crate::operations::reply::{ReadResult, WriteResult};
     use crate::operations::request::ReadRequest;
     use crate::state::{Caller, CommandOutcome};
-    use crate::tree::znode::CreateMode;
 
     fn create(path: &str, mode: CreateMode) -> Operation {
         Operation::Create(Create { path: path.into(), data: None, acl: AclEntry::open(), mode })

@@ -15,9 +15,10 @@ use quorate::balance::{Balanced, Builder};
 use quorate::registry::{Balancing, Health, HealthCheck, Instance, Mode, Policy, Probe, ServiceName};
 use quorate_core::registry::policy::Split;
 use quorate_core::registry::{Import, Imported};
-use quorate_proto::xds;
+use quorate_proto::v1::bulk_client::BulkClient;
 use quorate_proto::xds::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use quorate_proto::xds::route_action::ClusterSpecifier;
+use quorate_proto::{v1, xds};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_stream::StreamExt;
@@ -71,7 +72,7 @@ fn all_frontends_agree_on_who_receives_traffic() -> Result<(), Failure> {
         let mut served = 0;
         for seed in 0..SEEDS {
             let (mut random, service) = (Rng::with_seed(seed), format!("seed-{seed}"));
-            let excluded = create_service(&client, &service, &ports, &mut random).await?;
+            let excluded = create_service(&client, &channel, &service, &ports, &mut random).await?;
             let zone = random.usize(..ZONES.len());
             let balanced = Builder::new(&client, &service).zone(ZONES[zone]).connect().await?;
             let began = Instant::now();
@@ -112,6 +113,7 @@ fn normalized(weights: impl IntoIterator<Item = (u16, f64)>) -> Shares {
 /// Creates a random service. Returns the ports of the instances that must never receive traffic.
 async fn create_service(
     client: &Client,
+    channel: &Channel,
     service: &str,
     ports: &[u16],
     random: &mut Rng,
@@ -163,11 +165,27 @@ async fn create_service(
         }
     }
     for (link, import) in imports {
-        client.ensure_path(&format!("{}/imports", name.path())).await?;
-        client.create(&name.import_path(link), import.encode()).await?;
+        let parent = format!("{}/imports", name.path());
+        client.ensure_path(&parent).await?;
+        // Members reject a plain write of an import.
+        let mut bulk = BulkClient::new(channel.clone());
+        let read = bulk.read(v1::BulkReadRequest { path: parent, ..Default::default() }).await;
+        let template =
+            v1::NodeImage { sequence: 0, ..read.expect("the parent exists").into_inner().nodes.remove(0) };
+        let mut nodes = vec![(name.import_path(link), Some(import.encode()))];
         if random.bool() {
-            client.ensure_path(&format!("{}/stale", name.import_path(link))).await?;
+            nodes.push((format!("{}/stale", name.import_path(link)), None));
         }
+        let put = |(path, data)| v1::BulkOperation {
+            operation: Some(v1::bulk_operation::Operation::Put(v1::NodeImage {
+                path,
+                data,
+                ..template.clone()
+            })),
+            updates_parent: true,
+        };
+        let operations = nodes.into_iter().map(put).collect();
+        bulk.write(v1::BulkWriteRequest { operations, ..Default::default() }).await.expect("a valid write");
     }
     Ok(excluded)
 }

@@ -49,7 +49,7 @@ impl From<&ShardMap> for v1::ShardSummary {
         };
         v1::ShardSummary {
             placement: placement.into(),
-            loading: summary.attempts.iter().map(|(id, _)| id.to_string()).collect(),
+            loading: summary.attempts.keys().map(ToString::to_string).collect(),
             passed_over: Vec::new(),
             failed_loads: map
                 .table()

@@ -170,7 +170,7 @@ impl Authenticator {
         let access = coordinator.authorizer().access();
         let has_rights =
             |own: &Identity| own.scheme == Identity::SUPER || access.verify_digest(&own.id) == Some(true);
-        // Roles that name a user outlive the account, so a removed user does not become a digest either.
+        // A role can name a user that has no account. That login must fail, and not become a digest.
         let has_roles = |(name, _): (&str, &[u8])| {
             let user = [Identity { scheme: USER.into(), id: name.into() }];
             access.built_in_role(&user) != access.built_in_role(&[])

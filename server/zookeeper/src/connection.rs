@@ -442,6 +442,12 @@ impl RequestReader {
             }
             DecodedRequest::Ping => {
                 self.last_packet.record_ping();
+                let sessions = self.frontend.coordinator.sessions();
+                // After a restore, a create may wait in the inbox for longer than the client waits for this response.
+                if sessions.restore_grace().is_some() {
+                    sessions.heartbeat(self.attachment.session, self.attachment.epoch, 0);
+                    return true;
+                }
                 self.send(Incoming::Heartbeat { sequence: 0 }).await
             }
             DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,

@@ -152,3 +152,29 @@ def test_a_renewal_replaces_no_other_file(work: Path) -> None:
     for key in "ca-key.pem", "ca.pem":
         assert attempt(*tls, "renew", work / "ann.pem", "--dir", work, "--key", work / key).returncode == USAGE
     assert {path: path.read_bytes() for path in work.iterdir()} == before
+
+
+def test_an_unset_variable_in_a_chroot_or_a_script_deletes_nothing(cluster: Cluster) -> None:
+    for tenant in "a", "b":
+        cluster.cli.run("put", f"/rented/{tenant}/node", "1")
+
+    def delete_within(chroot: str) -> int:
+        return attempt(QUORATE, "--endpoints", cluster.endpoints[0] + chroot, "delete", "-r", "/node").returncode
+
+    assert [delete_within(chroot) for chroot in ("/rented/", "/", "/rented/a")] == [USAGE, USAGE, 0]
+    assert cluster.cli.attempt("shell", stdin="cd /rented/\ndelete -r .\n").returncode == USAGE
+    assert cluster.cli.run("shell", stdin="cd /rented/b\nget node\n").strip() == "1"
+
+
+def test_only_unreadable_data_makes_a_listing_of_the_root_fail(member: Cluster) -> None:
+    member.superuser.run("role", "grant", "reader", "ip:10.0.0.1")
+    member.cli.run("tree", "/")
+    member.cli.run(ANN, "create", "/private", "--acl=auth::cdrwa")
+    member.cli.expect(DENIED, "tree", "/")
+
+
+def test_a_loop_over_a_file_can_create_empty_nodes(cluster: Cluster, work: Path) -> None:
+    (work / "list").write_text("/first\n/second\n")
+    loop = f'while read -r path; do "$@" create "$path"; done <{work}/list'
+    assert attempt("bash", "-ec", loop, "bash", *cluster.cli.command).returncode == 0
+    assert cluster.cli.run("get", "/first") == ""

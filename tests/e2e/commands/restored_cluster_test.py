@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from kazoo.client import KazooClient
 
 from support.cluster import Cluster
 from support.command_line import Quorate
@@ -104,3 +105,35 @@ def test_a_single_run_replaces_a_truncated_snapshot(member: Cluster, work: Path)
     snapshot.write_bytes(snapshot.read_bytes()[:-1])
     member.cli.run("backup", "run", "--once", "--to", work / "backup")
     assert member.cli("backup", "restore", "--from", work / "backup", "--snapshot", work / "again")["zxid"] >= zxid
+
+
+def test_an_earlier_point_copes_with_deleted_nodes_and_reused_names(member: Cluster, work: Path) -> None:
+    admin, cli = member.superuser, member.cli
+    admin.run("user", "add", "ann", stdin="the-first-password")
+    cli.run("create", "/queue")
+    cli.run("config", "put", "db", "intact")
+    point = back_up(member, work / "backup")
+    numbered = cli.run("create", "--sequential", "/queue/")
+    cli.run("delete", "-r", "/queue")
+    cli.run("config", "put", "db", "damaged")
+    admin.run("user", "remove", "ann")
+    admin.run("user", "add", "ann", stdin="another-password")
+    cli.run("backup", "run", "--once", "--to", work / "backup")
+
+    restore(member, work / "backup", f"--at={point}")
+    assert cli.run("create", "--sequential", "/queue/") > numbered
+    assert cli.run("config", "get", "db", "--raw", f"--revision={cli('config', 'get', 'db')['revision']}") == "intact"
+    for password in "the-first-password", "another-password":
+        Quorate(member.endpoints, f"user:ann:{password}").denial("get", "/queue")
+
+
+def test_a_zookeeper_client_stays_connected_while_its_ephemeral_node_waits(stack: ExitStack, work: Path) -> None:
+    member = stack.enter_context(Cluster(1, frontends=["zookeeper"]))
+    back_up(member, work / "backup")
+    restore(member, work / "backup")
+    client, states = KazooClient(member.addresses("zookeeper")[0], timeout=6), []
+    client.add_listener(states.append)
+    client.start()
+    stack.callback(client.stop)
+    assert client.create("/leader", ephemeral=True) == "/leader"
+    assert states == ["CONNECTED"]

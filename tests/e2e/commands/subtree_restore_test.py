@@ -99,13 +99,13 @@ def test_restoring_the_root_leaves_revoked_access_revoked(member: Cluster, work:
     assert "CN=revoked" in admin.run("role", "list")
 
 
-def test_a_restore_into_another_cluster_warns_and_names_both(member: Cluster, other: Cluster, work: Path) -> None:
+def test_a_restore_into_another_cluster_names_both(member: Cluster, other: Cluster, work: Path) -> None:
     member.cli("create", "/app")
     member.cli.run(*JOB, work)
     origin, target = (cluster.cli("cluster", "status")["cluster_id"] for cluster in (member, other))
-    for options in ["--dry-run"], []:
+    for options in ["--dry-run"], ["--force"]:
         printed = other.cli.expect(0, "backup", "restore", "--from", work, "--subtree=/app", *options)
-        assert f"is of cluster {origin}, but the endpoints belong to cluster {target}" in printed
+        assert f"is of {origin}, but the endpoints belong to {target}" in printed
     other.cli("get", "/app")
 
 
@@ -137,14 +137,14 @@ def test_a_team_copies_its_subtree_without_reading_the_ancestors(member: Cluster
     other.cli("create", "/apps")
     for caller, outwards in (
         (home, ("export", "zookeeper", "--to", remote, *subtree)),
-        (away, ("import", "zookeeper", "--from", frontend, *subtree)),
+        (away, ("import", "zookeeper", "--from", frontend, *subtree, "--force")),
     ):
         other.cli("delete", "-r", "/apps")
         assert "created empty" in caller.expect(0, *outwards)
         assert away.run("get", settings) == "one"
     for caller, inwards in (
         (home, ("backup", "restore", "--from", work, "--subtree=/apps/shop")),
-        (home, ("import", "zookeeper", "--from", remote, *subtree)),
+        (home, ("import", "zookeeper", "--from", remote, *subtree, "--force")),
         (away, ("export", "zookeeper", "--to", frontend, *subtree)),
     ):
         for damage in ("set", settings, "two"), ("delete", "-r", "/apps/shop"):

@@ -204,6 +204,9 @@ class TestDenial(Fixture):
         self.sh(f"quorate {client_files('ann')} --auth digest:ann:unrelated set /apps/shop/node x")
         assert "tokens/" in self.sh(f"QUORATE_AUTH=$'{token} \\r' quorate {client_files('ann')} auth")
         self.admin("quorate user remove ann")
+        # Nothing names the user now, so the header is any digest's, and only the certificate has rights.
+        assert self.request("ann", *ROUTES[0])[0] == 200
+        self.admin("quorate role grant shop user:ann")
         assert self.request("ann", *ROUTES[0])[0] == 403
 
     def test_a_rule_for_one_service_allows_its_first_registration(self) -> None:

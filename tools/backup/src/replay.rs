@@ -17,7 +17,7 @@ use crate::objects::{Entries, Object};
 use crate::ranges::{describe, gap_after, ranges};
 use crate::restore_point::RestorePoint;
 use crate::store::{Store, StoredObject};
-use crate::{Error, Report, Result, forks};
+use crate::{Cause, Error, Report, Result, forks};
 
 /// A state that is being rebuilt from the log.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ pub async fn state_at(store: &Store, point: RestorePoint, report: &dyn Report) -
 /// Adds to the `state` of an earlier point what the backup knows to be later and irreversible, such as revocations.
 ///
 /// # Errors
-/// Fails only if the store is unavailable. Later files may be damaged, which can be why an earlier point was chosen.
+/// Fails if the store is unavailable, or if a key is missing. Later files may be damaged, which can be why an earlier point was chosen.
 pub async fn keep_irreversible_changes(store: &Store, state: &mut State, report: &dyn Report) -> Result {
     let (stored, _) = forks::split(store.list().await?, i64::MAX);
     let mut attempt =
@@ -160,7 +160,19 @@ pub async fn keep_irreversible_changes(store: &Store, state: &mut State, report:
     };
     match replayed.await {
         Err(failure) if failure.is_unavailable() => return Err(failure),
-        Err(failure) => report.warn(&format!("repeat the latest revocations of tokens and users: {failure}")),
+        Err(failure) if matches!(*failure.cause, Cause::Usage(_)) => {
+            return Err(
+                failure.with_hint("later files may revoke tokens and users: pass their key too, or --exact")
+            );
+        }
+        Err(failure) => {
+            let known = later.as_ref().map_or(state.time(), |later| later.state.time()).max(state.time());
+            report.warn(&format!(
+                "the requested point is intact, but revocations of tokens and users after {} UTC are unknown, so \
+                 repeat them ({failure})",
+                known.in_utc()
+            ));
+        }
         Ok(()) => {}
     }
     if let Some(later) = later.filter(|later| later.state.time() >= state.time()) {

@@ -82,9 +82,9 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     } = arguments;
     let keys = decryption.keys()?;
     if delete && subtree.is_none() || !options.is_empty() && data_dir.is_none() {
-        context
-            .output
-            .warn("--delete applies only to --subtree, and the options after -- only to --data-dir");
+        return Err(Failure::usage(
+            "--delete applies only to --subtree, and the options after -- only to --data-dir",
+        ));
     }
     let destination = snapshot.as_ref().map(|file| Destination::open(file, false)).transpose();
     let destination = destination.map_err(|error| match Failure::from(error) {

@@ -1,5 +1,6 @@
 //! Prints a result of any length in pieces.
 
+use quorate_core::access::roles::is_admin_only;
 use quorate_core::text::escape_json;
 use serde::Serialize;
 
@@ -33,6 +34,10 @@ impl Listing {
 
     /// Names a node that the result lacks, with its descendants.
     pub fn omit_denied(&self, path: &str) {
+        // These hold no client's data, and nearly every listing of the root would fail because of them.
+        if is_admin_only(path) {
+            return self.bar.suspend(|| self.output.note(&format!("{path} is left out: permission denied")));
+        }
         self.omit(DENIED, &format!("cannot read the subtree {path}: permission denied"));
     }
 

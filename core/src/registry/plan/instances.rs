@@ -103,14 +103,14 @@ impl Register<'_> {
 }
 
 /// Returns whether `record` comes from a new process, and not from one that repeats its `existing` registration: it
-/// describes the instance differently, or the instance had stopped passing its checks.
+/// describes the instance differently, or the instance had stopped passing its checks. Tags prove nothing, because
+/// Patroni and Vault change theirs with their role.
 fn is_restart(existing: &Instance, record: &Instance) -> bool {
     existing.health == Health::Critical
         || existing.address != record.address
         || existing.ports != record.ports
         || existing.locality != record.locality
         || existing.version != record.version
-        || existing.tags().ne(record.tags())
         || existing.user_metadata().ne(record.user_metadata())
 }
 

@@ -80,10 +80,10 @@ pub fn warn_of_losses() {
          sessions, twice the TTL plus the lock-delay), or stop those clients first"
     );
     tracing::warn!(
-        "roles, users and tokens return to the saved state, so access that was revoked since is valid again"
+        "roles return to the saved state, and access that was revoked after the end of the snapshot or backup is valid again"
     );
     tracing::warn!(
-        "versions and sequence numbers return to the saved state too, and will repeat; restart all clients that \
+        "versions and sequence numbers from after that end will repeat; restart all clients that \
          remember them, such as Kafka's brokers"
     );
 }

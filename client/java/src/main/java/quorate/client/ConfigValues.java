@@ -1,5 +1,6 @@
 package quorate.client;
 
+import java.util.Comparator;
 import java.util.Locale;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -53,17 +54,20 @@ final class ConfigValues {
     return nodes.untilNoConflict(() -> {
       var transaction = new Transaction(nodes);
       var current = nodes.exists(path).await();
+      int revision = current.map(stat -> stat.getVersion() + 2).orElse(1);
+      var newest = String.format(Locale.ROOT, "%010d", revision);
       if (current.isEmpty()) {
         nodes.ensurePath(ROOT);
         transaction.create(path, value);
       } else {
         transaction.guardModified(path, current.get().getMzxid()).set(path, value);
-        var kept = nodes.children(path).await().stream().filter(child -> child.matches("\\d+")).toList();
-        var oldest = kept.subList(0, Math.max(0, kept.size() + 1 - REVISIONS));
+        // A value that was copied without its version has revisions from this number on. They are the oldest.
+        var kept = nodes.children(path).await().stream().filter(child -> child.matches("\\d+"))
+            .sorted(Comparator.comparing(child -> child.compareTo(newest) < 0)).toList();
+        var oldest = kept.subList(0, Math.max(kept.indexOf(newest) + 1, kept.size() + 1 - REVISIONS));
         oldest.forEach(child -> transaction.delete(path + "/" + child));
       }
-      int revision = current.map(stat -> stat.getVersion() + 2).orElse(1);
-      transaction.create(String.format(Locale.ROOT, "%s/%010d", path, revision), value).commit();
+      transaction.create(path + "/" + newest, value).commit();
       return revision;
     }, Kind.GUARD_FAILED, Kind.NODE_EXISTS, Kind.NO_NODE);
   }
