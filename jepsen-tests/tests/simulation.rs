@@ -21,8 +21,8 @@ use self::simulated::{Cluster, write_through};
 const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
     ("forgets_new_leader", Ending::Healed, 0),
     ("no_peer_idle_timeout", Ending::Healed, 1),
-    ("silence_not_withdrawn", Ending::Healed, 3),
-    ("slow_leader_is_kept", Ending::Healed, 6),
+    ("silence_not_withdrawn", Ending::Healed, 8),
+    ("slow_leader_is_kept", Ending::Healed, 7),
     ("damaged_member_votes", Ending::Damaged, 3),
     ("pauses_ignored", Ending::Starved, 8),
 ];
