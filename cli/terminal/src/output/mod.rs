@@ -2,7 +2,7 @@
 //! error.
 //!
 //! - [`style`] applies colours, [`table`] aligns columns, and [`listing`] prints long results in pieces.
-//! - [`human`] formats times, sizes and data, and [`json`] defines shared JSON types.
+//! - [`human`] formats times, sizes and data, and [`json`](mod@json) defines shared JSON types.
 //!
 //! A warning also appears in the JSON document, and a result that lacks a part fails its command: see [`remarks`].
 //! A closed pipe (`quorate ls / | head -1`) ends the command without a message.
