@@ -61,6 +61,8 @@ impl Servers {
         let (zookeeper, quorate) = (address(zookeeper), address(quorate));
         let mut quorated = Command::new(Binaries::find().map_err(io::Error::other)?.quorated);
         quorated.args(["serve", "--zookeeper-listen", &quorate]).env("QUORATE_SUPER_DIGEST", SUPER_DIGEST);
+        // Any client may change ZooKeeper's quotas.
+        quorated.args(["--admin-access", "anyone"]);
         quorated.args(member_flags(1, &path("quorate"), [client, peer, http].map(address)));
         let processes = [
             Process::spawn(&mut java, &path("zookeeper.log"))?,

@@ -58,7 +58,7 @@ fn start(directory: &Path, id: u8) -> Process {
     let members = initial_cluster(MEMBERS.map(|id| (id.into(), address(id, 7401), address(id, 7400))));
     let data = directory.join(id.to_string());
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorated"));
-    command.args(["serve", "--initial-cluster", &members]);
+    command.args(["serve", "--initial-cluster", &members, "--peer-tls", "off", "--admin-access", "anyone"]);
     command.args(member_flags(id.into(), &data, [7400, 7401, 7480].map(|port| address(id, port))));
     Process::spawn(&mut command, &data.with_extension("log")).expect("the process starts")
 }
