@@ -55,6 +55,11 @@ impl Context {
         Ok(context)
     }
 
+    /// Returns whether `--gzip` or `--zstd` is set.
+    pub fn is_compressed(&self) -> bool {
+        self.global.gzip || self.global.zstd
+    }
+
     /// Returns the cluster's name in config.toml if `--cluster` has selected it, and otherwise its first endpoint.
     pub fn cluster_label(&self) -> &str {
         self.global.cluster.as_ref().or(self.global.endpoints.first()).map_or("", String::as_str)

@@ -152,6 +152,10 @@ MAY_BE_EMPTY = {
         "the empty value removes the setting",
     ),
     "service register --cluster": "the empty value is the local cluster",
+    **dict.fromkeys(
+        [f"service register --{option}" for option in ("zone", "region", "release", "protocol")],
+        "the empty value is the default",
+    ),
     "service scale --source": "the empty value selects the instances without a source",
 }
 

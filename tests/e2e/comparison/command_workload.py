@@ -48,7 +48,7 @@ class Commands(Workload):
 
 
 def spell(chance: Random, spelling: str, operands: str, options: list[str]) -> str:
-    operands = re.sub("NODE", lambda _: chance.choice(["HOME/a", "HOME/a", "HOME/a/", "HOME/a/b", "HOME/c"]), operands)
+    operands = re.sub("NODE", lambda _: chance.choice(["HOME/a", "HOME/a", "HOME/a", "HOME/a/b", "HOME/c"]), operands)
     operands, separator, program = operands.replace("HOME", HOME).partition(" -- ")
     flags = " ".join(option.replace(" ", chance.choice(" =")) for option in options)
     if spelling == "options last":

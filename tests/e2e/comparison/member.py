@@ -21,6 +21,7 @@ HOME = f"/apps/{TEAM}"
 # No session expires during a sequence, however slow the machine is.
 TTL_MS = 3_600_000
 RESOURCES = ("nodes", "bytes", "sessions", "watches")
+FIRST_ZXID = 100
 CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0), ("grpc.default_authority", "localhost")]
 
 message_class = cache(GetMessageClass)
@@ -68,6 +69,9 @@ class Member:
         names = (TEAM, "stranger", "former")
         own, stranger, revoked = (self.admin("Access.CreateToken", name=name, ttl_ms=TTL_MS) for name in names)
         self.admin("Access.RevokeToken", id=revoked.info.id)
+        # Builds need different numbers of writes for this setup, and a key's usage counts the digits of a zxid.
+        while self.admin("Znodes.Set", path="/", data=b"").zxid < FIRST_ZXID:
+            pass
         self.tokens: dict[str, str] = {
             "team": own.token,
             "stranger": stranger.token,

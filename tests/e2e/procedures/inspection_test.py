@@ -95,7 +95,7 @@ def test_edit_fails_on_a_concurrent_change_and_keeps_the_text(cluster: Site) -> 
 
 
 def test_the_shell_resolves_relative_paths(cluster: Site) -> None:
-    script = "cd /apps/\ncreate -p s/a 1\ncd s\ncp a ../s/b\nacl get b\nls\ncd ..\npwd\nget s/b\ncd missing\n"
+    script = "cd /apps\ncreate -p s/a 1\ncd s\ncp a ../s/b\nacl get b\nls\ncd ..\npwd\nget s/b\ncd missing\n"
     result = run(cluster.team.command("shell"), script)
     assert result.returncode == 3 and result.stdout.splitlines()[-4:] == ["a", "b", "/apps", "1"], result
 

@@ -99,7 +99,9 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     let omits_auth = (!arguments.envoy && !credentials.is_empty()).then_some(
         "the file omits --auth; identify the client with --tls-cert, or in Go and Python with a JWT in `call_creds`",
     );
-    let notes = [omits_auth, failover_note(&arguments, &members)?];
+    let omits_compression =
+        context.is_compressed().then_some("xDS clients do not compress, so the file omits --gzip and --zstd");
+    let notes = [omits_auth, omits_compression, failover_note(&arguments, &members)?];
     let has_https =
         context.api.names().iter().chain(&arguments.server).any(|name| name.starts_with("https://"));
     let tls = Some(context.tls()).filter(|tls| has_https || tls.files().is_some());
