@@ -246,6 +246,13 @@ impl Backlog {
             || self.account().is_some_and(|own| own.bytes.load(Ordering::Relaxed) > own.bytes_max)
     }
 
+    /// Returns how many more bytes can be queued before the backlog [is full](Backlog::is_full).
+    pub fn room(&self) -> usize {
+        let left = |bytes: &AtomicUsize, max: usize| max.saturating_sub(bytes.load(Ordering::Relaxed));
+        let total = left(&self.total.bytes, self.total.bytes_max.unwrap_or(usize::MAX));
+        self.account().map_or(total, |own| total.min(left(&own.bytes, own.bytes_max)))
+    }
+
     /// Waits until the backlog is no longer full, but for at most [`PAUSE_MAX`]. Call this before building a
     /// response that many clients may request at once, so that they are delayed instead of rejected.
     pub async fn wait_for_capacity(&self) {

@@ -3,6 +3,9 @@
 //! Queued events hold no large values, so a slow client skips those that are already outdated. The values of all queued
 //! events are read from one state, because a cache can show a state only once it has all its values. They are then sent
 //! as fast as the [`Window`] allows, and replies that would wait long behind them go first.
+//!
+//! Only the client's memory limits what is taken from one state. Under any lower limit, a busy subtree above it would
+//! never arrive whole.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,8 +28,6 @@ use tokio::time::Instant;
 use super::window::Window;
 use super::writer::{Batch, FRAME_MESSAGES};
 
-/// The bytes of messages, and again of values, that are taken from one state.
-const HELD_BYTES_MAX: usize = 8 << 20;
 /// How long events may be held back before replies overtake them. A burst on a fast link keeps its order.
 const DELAY_MAX: Duration = Duration::from_millis(200);
 
@@ -105,10 +106,11 @@ impl WholeValues {
     /// Holds `messages`. If one lacks its value, also holds the rest of the outbox, so that all get values of one state.
     fn hold(&mut self, mut messages: Vec<Outgoing>, outbox: &mut OutboxReader) {
         let takes_all = messages.iter().any(|message| event_without_value(message).is_some());
+        let bytes_max = bytes_max(outbox.backlog());
         while !messages.is_empty() {
             self.held_bytes += messages.iter().map(weight).sum::<usize>();
             self.held.extend(messages);
-            if !takes_all || self.held_bytes >= HELD_BYTES_MAX || outbox.backlog().is_full() {
+            if !takes_all || self.held_bytes >= bytes_max || outbox.backlog().is_full() {
                 return;
             }
             // A closed outbox returns its error again.
@@ -160,7 +162,7 @@ impl WholeValues {
 
     /// Reads the values that the held events lack. While client memory is used up, reads only one.
     fn read_values(&mut self, backlog: &Backlog) {
-        let bytes_max = if backlog.is_full() { 1 } else { HELD_BYTES_MAX };
+        let bytes_max = bytes_max(backlog);
         let identities = self.identities.lock().clone();
         let mut bytes = 0;
         self.coordinator.view().with_state(|state| {
@@ -190,6 +192,12 @@ impl WholeValues {
         }
         replies
     }
+}
+
+/// Returns how many bytes of messages, or of values, to take at once. The other half of the free memory remains for the
+/// client's other queues.
+fn bytes_max(backlog: &Backlog) -> usize {
+    (backlog.room() / 2).max(1)
 }
 
 fn may_overtake(message: &Outgoing) -> bool {
