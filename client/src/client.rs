@@ -254,8 +254,21 @@ impl Client {
         path: &str,
         nodes: impl Iterator<Item = (&'a str, CreateMode)>,
     ) -> Result<()> {
-        let creations: Vec<_> =
-            nodes.map(|(node, mode)| self.create(node, Bytes::new()).mode(mode).send()).collect();
+        // A create that fails still counts against a limit on writes. Retries that repeated the creates of existing
+        // nodes could use that limit up for good.
+        let checks: Vec<_> = nodes.map(|(node, mode)| (node, mode, self.exists(node).send())).collect();
+        let mut missing = Vec::new();
+        for (node, mode, check) in checks {
+            match check.await {
+                Ok(Some(_)) => missing.clear(),
+                // The create reports any error that matters.
+                Ok(None) | Err(_) => missing.push((node, mode)),
+            }
+        }
+        let creations: Vec<_> = missing
+            .into_iter()
+            .map(|(node, mode)| self.create(node, Bytes::new()).mode(mode).send())
+            .collect();
         let mut forbidden = None;
         for creation in creations {
             match creation.await {

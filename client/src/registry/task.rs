@@ -50,6 +50,8 @@ pub(super) struct RegistrationTask {
     nonce: u32,
     /// The zxid up to which the instance is known not to have been deregistered.
     checked: Zxid,
+    /// Keeps the client from ending an expired session in the cluster before the instance has moved out of it.
+    owner: Option<watch::Receiver<()>>,
 }
 
 impl RegistrationTask {
@@ -66,6 +68,7 @@ impl RegistrationTask {
         Ok(RegistrationTask {
             state: watch::Sender::new(RegistrationState::Registered(registered)),
             latest: watch::Sender::new((registry.clone(), registered)),
+            owner: Some(registry.client.handle.shared.instances.subscribe()),
             registry,
             service,
             instance,
@@ -201,6 +204,7 @@ impl RegistrationTask {
         match own {
             Some(own) => self.instance = own.instance.clone(),
             None => {
+                self.owner = None;
                 if let Some(last) = self.find_removal().await? {
                     return Ok(Some(last));
                 }
@@ -229,6 +233,7 @@ impl RegistrationTask {
         let registered = self.registry.attempt(&plan.with_owner_marker(&marker)).await?;
         client.own_instances.record(&self.service, &self.instance, registered);
         self.sessions = VecDeque::from([session]);
+        self.owner = Some(client.handle.shared.instances.subscribe());
         self.checked = registered;
         self.latest.send_replace((self.registry.clone(), registered));
         self.publish(RegistrationState::Registered(registered));

@@ -154,6 +154,8 @@ pub(crate) struct SharedState {
     pub(crate) rejection: ArcSwapOption<Error>,
     /// Set before a close is sent, because the cluster frees the session's locks before it responds.
     pub(crate) closing: OnceLock<()>,
+    /// Has a receiver for each managed instance that this session may still own.
+    pub(crate) instances: watch::Sender<()>,
     pub(crate) lines: crate::recipes::Lines,
     /// The credentials that members have last accepted.
     credentials: Mutex<Vec<Credential>>,

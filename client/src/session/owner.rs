@@ -19,7 +19,7 @@ use crate::failover::{Connection, Retry, Timeouts};
 use crate::options::Options;
 use crate::sync::{OwnedTask, locked};
 
-/// The least time for instances to move to the next session. A registration may first finish a backoff of a second.
+/// The least time for shards, and for instances that the application registers again, to move to the next session.
 const MOVE_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// A client's latest session, and the attempt to replace it.
@@ -83,7 +83,8 @@ impl SessionOwner {
         let options = Options { credentials: previous.credentials(), ..self.options.clone() };
         let owner = Arc::downgrade(self);
         let task = tokio::spawn(async move {
-            let grace = options.session_timeout / 5;
+            let session_timeout = options.session_timeout;
+            let grace = session_timeout / 5;
             let opened = open(options, previous.connector.clone()).await;
             let opened =
                 opened.inspect_err(|error| tracing::warn!(%error, "cannot replace the expired session"));
@@ -93,6 +94,8 @@ impl SessionOwner {
                 // Instances and their shards first move to the new session, so that callers never miss them.
                 let move_time = if has_registered { grace.max(MOVE_TIME_MIN) } else { Duration::ZERO };
                 tokio::time::sleep(move_time).await;
+                // A limit on writes can delay the move. After a timeout, the cluster has ended the session anyway.
+                let _ = tokio::time::timeout(session_timeout, previous.shared.instances.closed()).await;
                 end_in_cluster(&previous, grace).await;
             }
         });

@@ -63,8 +63,18 @@ impl Writes {
         nodes: impl IntoIterator<Item = (String, CreateMode)>,
         identities: &[Identity],
     ) -> Result<(), Error> {
+        let mut nodes = nodes.into_iter().peekable();
+        // A claimant gets here after a write of its own, so this member has caught up already.
+        if nodes.peek().is_some() && self.claimant.is_none() {
+            self.reads.wait_fresh(Consistency::Linearizable).await?;
+        }
         let mut forbidden = None;
         for (path, mode) in nodes {
+            // A create that fails would still count against the caller's limit on writes.
+            if self.local.with_state(|state| state.peek(&path).is_some()) {
+                forbidden = None;
+                continue;
+            }
             let create = Create { path: path.clone(), data: None, acl: AclEntry::open(), mode };
             match self.write(identities.to_vec(), Operation::Create(create), None).await?.result {
                 Ok(_) => forbidden = None,
