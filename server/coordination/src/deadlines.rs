@@ -3,8 +3,11 @@
 //!
 //! [`crate::heartbeat`] delivers the heartbeats, and [`crate::expiry`] closes the sessions that have timed
 //! out.
+//!
+//! After an outage, members that are short of CPU time can need longer than a timeout to take all clients back. While
+//! many clients are still returning late, silence is no evidence of death, so the deadlines are later, up to a ceiling.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,6 +25,10 @@ use crate::silences::Silences;
 /// The delay before a session expiry is proposed again if it has not been applied, for example because there
 /// was no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Clients count as queueing while this many have returned late within [`QUEUE_WINDOW`]. A few clients with bad links
+/// thus delay no expiry.
+const QUEUE_RETURNS: usize = 10;
+const QUEUE_WINDOW: Duration = Duration::from_secs(3);
 
 /// The expiry deadline of every session. Only the leader's copy is meaningful.
 #[derive(Debug, Default)]
@@ -38,6 +45,30 @@ struct Timers {
     /// heartbeat need not update this value, because a heartbeat can only move a deadline later.
     next_due: NextDue,
     silences: Silences,
+    late_returns: LateReturns,
+}
+
+/// The latest times at which a client has returned after half of its timeout, oldest first.
+#[derive(Debug, Default)]
+struct LateReturns(VecDeque<Instant>);
+
+impl LateReturns {
+    /// Records that the client of `timer` has been heard from on the connection with `epoch`.
+    fn note(&mut self, timer: &Timer, epoch: AttachEpoch, now: Instant) {
+        let Some(session) = timer.session else { return };
+        // The holder of a lease may choose to renew it late. A session with claims is renewed four times in a timeout.
+        let is_due_earlier = session.has_claims || epoch > timer.epoch;
+        if is_due_earlier && now > timer.since + session.timeout / 2 {
+            if self.0.len() == QUEUE_RETURNS {
+                self.0.pop_front();
+            }
+            self.0.push_back(now);
+        }
+    }
+
+    fn are_clients_queueing(&self, now: Instant) -> bool {
+        self.0.len() == QUEUE_RETURNS && self.0.front().is_some_and(|oldest| now < *oldest + QUEUE_WINDOW)
+    }
 }
 
 /// A timed-out session whose expiry the leader must propose.
@@ -57,18 +88,27 @@ struct Timer {
     /// When the session's expiry was last proposed. Once this is set, heartbeats no longer renew the session.
     ending: Option<Instant>,
     on_outage: OnOutage,
+    /// `None` until the first scan.
+    session: Option<Terms>,
+}
+
+/// What a timer needs to know of its session between two scans.
+#[derive(Clone, Copy, Debug)]
+struct Terms {
+    timeout: Duration,
+    has_claims: bool,
 }
 
 impl Timer {
     fn start(epoch: AttachEpoch, now: Instant) -> Timer {
-        Timer { epoch, since: now, ending: None, on_outage: OnOutage::default() }
+        Timer { epoch, since: now, ending: None, on_outage: OnOutage::default(), session: None }
     }
 }
 
 impl SessionTouches for Deadlines {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)> {
         let now = Instant::now();
-        let mut timers = self.timers.lock();
+        let timers = &mut *self.timers.lock();
         let mut withheld = Vec::new();
         for &(session, epoch) in sessions {
             // A session without a timer gets a full timeout when the next scan finds it. A heartbeat with an older
@@ -81,7 +121,8 @@ impl SessionTouches for Deadlines {
                     withheld.push((session, epoch));
                     continue;
                 }
-                *timer = Timer::start(epoch, now);
+                timers.late_returns.note(timer, epoch, now);
+                *timer = Timer { session: timer.session, ..Timer::start(epoch, now) };
             }
             if !is_injected(InjectedBug::SilenceNotWithdrawn) && timers.silences.hear((session, epoch)) {
                 withheld.push((session, epoch));
@@ -174,10 +215,18 @@ impl Timers {
             return;
         }
         self.next_due = NextDue::at(index);
+        let are_clients_queueing = self.late_returns.are_clients_queueing(now);
         let mut check = |session: &SessionView, timer: &mut Timer| {
-            let deadline = timer.since + timeout_of(session);
-            self.next_due.add_deadline(deadline);
-            if now > deadline && timer.ending.is_none_or(|at| now >= at + RETRY_INTERVAL) {
+            let timeout = timeout_of(session);
+            timer.session = Some(Terms { timeout, has_claims: session.has_claims });
+            self.next_due.add_deadline(timer.since + timeout);
+            let is_due = match timer.ending {
+                Some(proposed_at) => now >= proposed_at + RETRY_INTERVAL,
+                // The ceiling lets a dead client's locks pass on within two timeouts.
+                None if are_clients_queueing => now > timer.since + timeout * 7 / 4,
+                None => true,
+            };
+            if is_due && now > timer.since + timeout {
                 visit(session.session, timer);
             }
         };
@@ -187,6 +236,11 @@ impl Timers {
         self.by_session.retain(|id, timer| {
             new.extend(std::iter::from_fn(|| sessions.next_if(|next| next.session < *id)));
             // A session that was attached again loses its timer here, and gets a new one below.
+            if let Some(resumed) =
+                sessions.peek().filter(|next| next.session == *id && next.epoch > timer.epoch)
+            {
+                self.late_returns.note(timer, resumed.epoch, now);
+            }
             let same = sessions.next_if(|next| next.session == *id && next.epoch <= timer.epoch);
             same.inspect(|session| check(session, timer)).is_some()
         });
@@ -248,6 +302,44 @@ mod tests {
         assert_eq!(ids(&deadlines.mark_timed_out(1, all())), [1]);
         sleep(Duration::from_millis(100)).await;
         assert_eq!(ids(&deadlines.mark_timed_out(1, all())), [2]);
+    }
+
+    /// Resumes `per_second` sessions in each second, and returns the second in which the silent session 0 times out.
+    async fn expiry_while_resuming(per_second: u64, seconds: u64) -> u64 {
+        let deadlines = Deadlines::default();
+        for second in 0.. {
+            let resumed = 1..=per_second * second.min(seconds);
+            let all = (0..=per_second * seconds).map(|id| (id, 1 + u64::from(resumed.contains(&id))));
+            let expiries = deadlines.mark_timed_out(second, sessions(&Vec::from_iter(all)));
+            if ids(&expiries).contains(&0) {
+                return second;
+            }
+            assert_eq!(ids(&expiries), [0; 0], "a live session has timed out first");
+            sleep(Duration::from_secs(1)).await;
+        }
+        unreachable!("the range has no end")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn expiry_waits_while_many_clients_return_late_but_only_up_to_a_ceiling() {
+        assert_eq!(expiry_while_resuming(20, 4).await, 11, "all have returned early");
+        assert_eq!(expiry_while_resuming(1, 30).await, 11, "few return late");
+        assert_eq!(expiry_while_resuming(20, 10).await, 13, "the queue has ended");
+        assert_eq!(expiry_while_resuming(20, 30).await, 18, "the queue goes on");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_renewals_postpone_expiry_only_if_their_sessions_have_claims() {
+        for has_claims in [false, true] {
+            let deadlines = Deadlines::default();
+            let ids = Vec::from_iter((0..=20).map(|id| (id, 1)));
+            let all = || sessions(&ids).map(|view| SessionView { has_claims, ..view });
+            assert!(!deadlines.any_timed_out(1, all()));
+            sleep(Duration::from_secs(9)).await;
+            deadlines.touch(&Vec::from_iter((1..=20).map(|id| (SessionId(id), AttachEpoch(1)))));
+            sleep(Duration::from_secs(2)).await;
+            assert_eq!(deadlines.any_timed_out(1, all()), !has_claims);
+        }
     }
 
     #[tokio::test(start_paused = true)]
