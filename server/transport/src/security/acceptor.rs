@@ -3,19 +3,24 @@
 //! The connection's first byte identifies the mode: a TLS client starts with a handshake record (byte 22; RFC
 //! 8446, section 5.1), and none of the plaintext protocols does. A client that uses the wrong mode gets an
 //! error in its own protocol where possible.
+//!
+//! A handshake costs as much CPU time as dozens of heartbeats. Clients' handshakes therefore take turns, and the work of
+//! established connections runs between them, so that a crowd of new connections does not make those late too.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate_runtime::log_throttle::LogThrottle;
 use rustix::net::sockopt;
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -90,6 +95,8 @@ pub struct Acceptor {
     rejections: RejectedConnections,
     log: Arc<LogThrottle>,
     pinned_ca_log: Arc<LogThrottle>,
+    /// Lets half of the runtime's workers begin a handshake at a time.
+    turns: Arc<OnceLock<Semaphore>>,
 }
 
 impl Acceptor {
@@ -109,6 +116,7 @@ impl Acceptor {
             rejections,
             log: Arc::default(),
             pinned_ca_log: Arc::default(),
+            turns: Arc::default(),
         }
     }
 
@@ -147,10 +155,12 @@ impl Acceptor {
             return None;
         }
         let speaks_tls = first[0] == TLS_HANDSHAKE;
+        let must_wait = speaks_tls && self.port != Port::Members;
+        let turn = if must_wait { Some(self.wait_for_turn(&stream).await?) } else { None };
         match (self.mode, speaks_tls.then(|| self.configuration()).flatten()) {
             (TlsMode::Off | TlsMode::Both, None) if !speaks_tls => Some(Socket::plain(stream, Some(address))),
             (TlsMode::Both | TlsMode::Required, Some((configuration, trust))) => {
-                self.handshake(stream, address, configuration, trust).await
+                self.handshake(stream, address, configuration, trust, turn).await
             }
             (TlsMode::Required, _) => {
                 self.reject(
@@ -163,6 +173,7 @@ impl Acceptor {
                 Some(socket)
             }
             _ => {
+                drop(turn);
                 self.reject(address, RejectionReason::NoTls, "the client uses TLS, but this port does not");
                 let mut stream = stream;
                 // The connection is rejected anyway, so a write error does not matter.
@@ -170,6 +181,19 @@ impl Acceptor {
                 None
             }
         }
+    }
+
+    /// Waits until a handshake may begin. Returns `None` if the client has given up meanwhile.
+    async fn wait_for_turn(&self, stream: &TcpStream) -> Option<SemaphorePermit<'_>> {
+        let turns =
+            self.turns.get_or_init(|| Semaphore::new(Handle::current().metrics().num_workers().div_ceil(2)));
+        if let Ok(turn) = turns.try_acquire() {
+            return Some(turn);
+        }
+        let turn = turns.acquire().await.ok()?;
+        // The first byte is still unread, so this does not wait.
+        let ready = stream.ready(Interest::READABLE).await.ok()?;
+        (!ready.is_read_closed()).then_some(turn)
     }
 
     fn configuration(&self) -> Option<(Arc<ServerConfig>, watch::Receiver<Arc<Trust>>)> {
@@ -190,8 +214,21 @@ impl Acceptor {
         address: SocketAddr,
         configuration: Arc<ServerConfig>,
         trust: watch::Receiver<Arc<Trust>>,
+        turn: Option<SemaphorePermit<'_>>,
     ) -> Option<Socket> {
-        let accepting = TlsAcceptor::from(configuration).accept(stream).into_fallible();
+        let mut accepting = TlsAcceptor::from(configuration).accept(stream).into_fallible();
+        // The first poll responds to the client's hello, which is the costly step. The turn ends before any wait for
+        // the client, so a slow client delays no other.
+        let early = (&mut accepting).now_or_never();
+        if let Some(_turn) = turn {
+            tokio::task::yield_now().await;
+        }
+        let accepting = async {
+            match early {
+                Some(outcome) => outcome,
+                None => accepting.await,
+            }
+        };
         match timeout(HANDSHAKE_TIMEOUT, accepting).await {
             Ok(Ok(stream)) => {
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
