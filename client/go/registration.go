@@ -56,14 +56,14 @@ type Registration struct {
 	adjustments *pb.Adjustments
 
 	// reporting is a semaphore. A report takes one slot, and a repeated one all, so that it cannot overtake a newer one.
-	reporting      chan struct{}
-	isRepeatQueued atomic.Bool
+	reporting chan struct{}
 
 	mu sync.Mutex
-	// reported has the latest health and load, for reporting or registering again.
+	// reported has the latest health and load, for registering again.
 	reported *pb.InstanceReport
-	healthAt time.Time
-	loadAt   time.Time
+	// pending has at most one health and one load, oldest first.
+	pending      []*pendingReport
+	isConfirming bool
 }
 
 // Register registers an instance of a service, which is named as SERVICE or NAMESPACE/SERVICE. The instance replaces
@@ -179,15 +179,10 @@ func (r *Registration) run() error {
 
 // follow passes the member's grants to the shards, and their progress to the member. It returns why the claim is over.
 func (r *Registration) follow(claim *session.Claim) error {
-	resumedFrom := claim.State().ResumedFrom
 	for {
 		state := claim.State()
 		if state.IsOver() {
 			return failure.FromDetail(state.Notice.Error)
-		}
-		if !state.ResumedFrom.Equal(resumedFrom) {
-			resumedFrom = state.ResumedFrom
-			r.repeatReport(resumedFrom)
 		}
 		r.adjustments = cmp.Or(state.Notice.Adjustments, r.adjustments)
 		r.shards.update(state.Period, state.Notice)

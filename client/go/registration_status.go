@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"time"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -22,9 +22,6 @@ const (
 	Warning  = pb.Health_HEALTH_WARNING
 	Critical = pb.Health_HEALTH_CRITICAL
 )
-
-// reportDelayMax is how long a working member may keep a report only in memory: twice its interval for writing loads.
-const reportDelayMax = 10 * time.Second
 
 // reportsInFlightMax limits an instance's concurrent reports. Further ones wait.
 const reportsInFlightMax = 256
@@ -86,61 +83,76 @@ func (r *Registration) report(ctx context.Context, report *pb.InstanceReport) er
 	select {
 	case r.reporting <- struct{}{}:
 		defer func() { <-r.reporting }()
-		return r.sendReport(ctx, report)
+		return r.sendReport(ctx, report, nil)
 	case <-ctx.Done():
 		return r.client.interruption(ctx, nil)
 	}
 }
 
-// recentReport returns the latest values that a member may not have written if it last worked at the given time, or
-// nil. An older value is left out, because another client may have replaced it.
-func (r *Registration) recentReport(lastWorkedAt time.Time) *pb.InstanceReport {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	writtenUntil := lastWorkedAt.Add(-reportDelayMax)
-	recent := proto.CloneOf(r.reported)
-	if !r.healthAt.After(writtenUntil) {
-		recent.Health, recent.Reason = nil, ""
-	}
-	if !r.loadAt.After(writtenUntil) {
-		recent.Load = nil
-	}
-	if recent.Health == nil && recent.Load == nil {
-		return nil
-	}
-	return recent
+// pendingReport is a health or a load that a member has accepted, but may not have written.
+type pendingReport struct {
+	report *pb.InstanceReport
+	ticket *pb.ReportTicket
 }
 
-// repeatReport sends the recent values again in the background, after the reports in flight.
-func (r *Registration) repeatReport(lastWorkedAt time.Time) {
-	mayBeLost := len(r.reporting) > 0 || r.recentReport(lastWorkedAt) != nil
-	if !mayBeLost || r.isRepeatQueued.Swap(true) {
-		return
-	}
-	// A client that is closing has nothing to repeat.
-	_ = r.client.spawn(func() {
-		for range reportsInFlightMax {
-			r.reporting <- struct{}{}
-			defer func() { <-r.reporting }()
-		}
-		r.isRepeatQueued.Store(false)
-		recent := r.recentReport(lastWorkedAt)
-		if recent == nil {
+// confirmReports waits for one pending report after another, and repeats those that their member has not confirmed.
+func (r *Registration) confirmReports() {
+	for {
+		r.mu.Lock()
+		if r.isConfirming = len(r.pending) > 0; !r.isConfirming {
+			r.mu.Unlock()
 			return
 		}
-		if err := r.sendReport(r.task.ctx, recent); err != nil && r.task.ctx.Err() == nil {
-			r.client.faults.Report("cannot repeat the report of "+r.instance.Id, err)
+		oldest := r.pending[0]
+		r.mu.Unlock()
+
+		if !r.confirm(oldest.ticket) {
+			r.repeat(oldest)
 		}
-	})
+		r.mu.Lock()
+		r.pending = slices.DeleteFunc(r.pending, func(other *pendingReport) bool { return other == oldest })
+		r.mu.Unlock()
+	}
 }
 
-func (r *Registration) sendReport(ctx context.Context, report *pb.InstanceReport) error {
+func (r *Registration) confirm(ticket *pb.ReportTicket) (isConfirmed bool) {
+	request := &pb.ConfirmReportRequest{
+		Namespace: r.name.namespace, Service: r.name.service, InstanceId: r.instance.Id, Ticket: ticket,
+	}
+	// After an error, repeating the report shows whether anything is wrong.
+	_ = r.whileRegistered(r.task.ctx, func(ctx context.Context) error {
+		response, err := pb.NewRegistryClient(r.client.conn).ConfirmReport(ctx, request)
+		isConfirmed = response.GetConfirmed()
+		return err
+	})
+	return isConfirmed
+}
+
+// repeat sends a report again after those in flight, unless one of them has replaced it.
+func (r *Registration) repeat(lost *pendingReport) {
+	for range reportsInFlightMax {
+		r.reporting <- struct{}{}
+		defer func() { <-r.reporting }()
+	}
+	r.mu.Lock()
+	isLatest := slices.Contains(r.pending, lost)
+	r.mu.Unlock()
+	if !isLatest {
+		return
+	}
+	if err := r.sendReport(r.task.ctx, lost.report, lost.ticket); err != nil && r.task.ctx.Err() == nil {
+		r.client.faults.Report("cannot repeat the report of "+r.instance.Id, err)
+	}
+}
+
+func (r *Registration) sendReport(ctx context.Context, report *pb.InstanceReport, repeats *pb.ReportTicket) error {
 	report.InstanceId = r.instance.Id
 	request := &pb.ReportRequest{
-		Namespace: r.name.namespace, Service: r.name.service, Reports: []*pb.InstanceReport{report},
+		Namespace: r.name.namespace, Service: r.name.service, Reports: []*pb.InstanceReport{report}, Repeats: repeats,
 	}
-	err := r.whileRegistered(ctx, func(ctx context.Context) error {
-		response, err := pb.NewRegistryClient(r.client.conn).Report(ctx, request)
+	var response *pb.ReportResponse
+	err := r.whileRegistered(ctx, func(ctx context.Context) (err error) {
+		response, err = pb.NewRegistryClient(r.client.conn).Report(ctx, request)
 		if response.GetUnknown() > 0 {
 			return ErrNoNode
 		}
@@ -151,14 +163,17 @@ func (r *Registration) sendReport(ctx context.Context, report *pb.InstanceReport
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if report.Health != nil {
+	isHealth := report.Health != nil
+	if isHealth {
 		r.reported.Reason = ""
-		r.healthAt = time.Now()
-	}
-	if report.Load != nil {
-		r.loadAt = time.Now()
 	}
 	proto.Merge(r.reported, report)
+	r.pending = slices.DeleteFunc(r.pending, func(old *pendingReport) bool { return (old.report.Health != nil) == isHealth })
+	if response.Ticket != nil {
+		r.pending = append(r.pending, &pendingReport{report, response.Ticket})
+		// A client that is closing has nothing to confirm.
+		r.isConfirming = r.isConfirming || r.client.spawn(r.confirmReports) == nil
+	}
 	return nil
 }
 

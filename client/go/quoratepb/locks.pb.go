@@ -599,7 +599,10 @@ func (x *DequeueResponse) GetZxid() uint64 {
 type ExtendRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lease that Acquire or Campaign returned.
-	Lease         *Lease `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Lease *Lease `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	// How long a stale member waits to recover before it fails the call; at most 10 s. If this is present, the client
+	// changes members by itself, so the member sends no GOAWAY on this connection while it is stale.
+	WaitMs        *uint32 `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -639,6 +642,13 @@ func (x *ExtendRequest) GetLease() *Lease {
 		return x.Lease
 	}
 	return nil
+}
+
+func (x *ExtendRequest) GetWaitMs() uint32 {
+	if x != nil && x.WaitMs != nil {
+		return *x.WaitMs
+	}
+	return 0
 }
 
 // The lease was extended.
@@ -916,9 +926,12 @@ const file_quorate_v1_locks_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x128\n" +
 	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"%\n" +
 	"\x0fDequeueResponse\x12\x12\n" +
-	"\x04zxid\x18\x01 \x01(\x04R\x04zxid\"8\n" +
+	"\x04zxid\x18\x01 \x01(\x04R\x04zxid\"b\n" +
 	"\rExtendRequest\x12'\n" +
-	"\x05lease\x18\x01 \x01(\v2\x11.quorate.v1.LeaseR\x05lease\"'\n" +
+	"\x05lease\x18\x01 \x01(\v2\x11.quorate.v1.LeaseR\x05lease\x12\x1c\n" +
+	"\await_ms\x18\x02 \x01(\rH\x00R\x06waitMs\x88\x01\x01B\n" +
+	"\n" +
+	"\b_wait_ms\"'\n" +
 	"\x0eExtendResponse\x12\x15\n" +
 	"\x06ttl_ms\x18\x01 \x01(\rR\x05ttlMs\"^\n" +
 	"\x0eObserveRequest\x12\x12\n" +
@@ -1011,6 +1024,7 @@ func file_quorate_v1_locks_proto_init() {
 	file_quorate_v1_common_proto_init()
 	file_quorate_v1_locks_proto_msgTypes[1].OneofWrappers = []any{}
 	file_quorate_v1_locks_proto_msgTypes[5].OneofWrappers = []any{}
+	file_quorate_v1_locks_proto_msgTypes[9].OneofWrappers = []any{}
 	file_quorate_v1_locks_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -3038,6 +3038,9 @@ type ReportRequest struct {
 	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
 	// The reports; at most 1,000.
 	Reports []*InstanceReport `protobuf:"bytes,3,rep,name=reports,proto3" json:"reports,omitempty"`
+	// When a single report is sent again because it was not confirmed, its latest ticket. The member then ignores a
+	// value that another client has replaced since.
+	Repeats *ReportTicket `protobuf:"bytes,4,opt,name=repeats,proto3" json:"repeats,omitempty"`
 	// Credentials of the caller.
 	Credentials   []*Credential `protobuf:"bytes,15,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3091,6 +3094,13 @@ func (x *ReportRequest) GetService() string {
 func (x *ReportRequest) GetReports() []*InstanceReport {
 	if x != nil {
 		return x.Reports
+	}
+	return nil
+}
+
+func (x *ReportRequest) GetRepeats() *ReportTicket {
+	if x != nil {
+		return x.Repeats
 	}
 	return nil
 }
@@ -3537,7 +3547,9 @@ func (x *InstanceReport) GetLoad() uint32 {
 type ReportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of reports for instances that are not registered.
-	Unknown       uint32 `protobuf:"varint,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Unknown uint32 `protobuf:"varint,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// Present if the request had a single report, and the member has yet to write it.
+	Ticket        *ReportTicket `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3577,6 +3589,196 @@ func (x *ReportResponse) GetUnknown() uint32 {
 		return x.Unknown
 	}
 	return 0
+}
+
+func (x *ReportResponse) GetTicket() *ReportTicket {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+// Identifies a report that a member has accepted. Clients pass it back unchanged.
+type ReportTicket struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The member's process.
+	Process uint64 `protobuf:"fixed64,1,opt,name=process,proto3" json:"process,omitempty"`
+	// The report's number in that process.
+	Serial uint64 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	// The values that were reported earlier, and that the report may therefore replace.
+	Replaces      []*InstanceReport `protobuf:"bytes,3,rep,name=replaces,proto3" json:"replaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportTicket) Reset() {
+	*x = ReportTicket{}
+	mi := &file_quorate_v1_registry_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportTicket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportTicket) ProtoMessage() {}
+
+func (x *ReportTicket) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_registry_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportTicket.ProtoReflect.Descriptor instead.
+func (*ReportTicket) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *ReportTicket) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *ReportTicket) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *ReportTicket) GetReplaces() []*InstanceReport {
+	if x != nil {
+		return x.Replaces
+	}
+	return nil
+}
+
+// Asks for the outcome of a report.
+type ConfirmReportRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Empty means `default`.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The service name.
+	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// The instance's id.
+	InstanceId string `protobuf:"bytes,3,opt,name=instance_id,json=instanceId,proto3" json:"instance_id,omitempty"`
+	// The ticket that Report returned.
+	Ticket        *ReportTicket `protobuf:"bytes,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmReportRequest) Reset() {
+	*x = ConfirmReportRequest{}
+	mi := &file_quorate_v1_registry_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmReportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmReportRequest) ProtoMessage() {}
+
+func (x *ConfirmReportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_registry_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmReportRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmReportRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *ConfirmReportRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ConfirmReportRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ConfirmReportRequest) GetInstanceId() string {
+	if x != nil {
+		return x.InstanceId
+	}
+	return ""
+}
+
+func (x *ConfirmReportRequest) GetTicket() *ReportTicket {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+// The outcome of a report.
+type ConfirmReportResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if another member, or an earlier process of this one, accepted the report. Send it again with `repeats`.
+	Confirmed     bool `protobuf:"varint,1,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmReportResponse) Reset() {
+	*x = ConfirmReportResponse{}
+	mi := &file_quorate_v1_registry_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmReportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmReportResponse) ProtoMessage() {}
+
+func (x *ConfirmReportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_registry_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmReportResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmReportResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ConfirmReportResponse) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
 }
 
 // The traffic policy that clients apply when they call a service.
@@ -3627,7 +3829,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[40]
+	mi := &file_quorate_v1_registry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3639,7 +3841,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[40]
+	mi := &file_quorate_v1_registry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3652,7 +3854,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{40}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Policy) GetBalancing() Balancing {
@@ -3786,7 +3988,7 @@ type RouteList struct {
 
 func (x *RouteList) Reset() {
 	*x = RouteList{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[41]
+	mi := &file_quorate_v1_registry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +4000,7 @@ func (x *RouteList) String() string {
 func (*RouteList) ProtoMessage() {}
 
 func (x *RouteList) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[41]
+	mi := &file_quorate_v1_registry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +4013,7 @@ func (x *RouteList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteList.ProtoReflect.Descriptor instead.
 func (*RouteList) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{41}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RouteList) GetRoutes() []*Route {
@@ -3836,7 +4038,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[42]
+	mi := &file_quorate_v1_registry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3848,7 +4050,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[42]
+	mi := &file_quorate_v1_registry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3861,7 +4063,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{42}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Route) GetPrefix() string {
@@ -3898,7 +4100,7 @@ type HeaderMatch struct {
 
 func (x *HeaderMatch) Reset() {
 	*x = HeaderMatch{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[43]
+	mi := &file_quorate_v1_registry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3910,7 +4112,7 @@ func (x *HeaderMatch) String() string {
 func (*HeaderMatch) ProtoMessage() {}
 
 func (x *HeaderMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[43]
+	mi := &file_quorate_v1_registry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3923,7 +4125,7 @@ func (x *HeaderMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderMatch.ProtoReflect.Descriptor instead.
 func (*HeaderMatch) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{43}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HeaderMatch) GetName() string {
@@ -3953,7 +4155,7 @@ type TrafficSplit struct {
 
 func (x *TrafficSplit) Reset() {
 	*x = TrafficSplit{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[44]
+	mi := &file_quorate_v1_registry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4167,7 @@ func (x *TrafficSplit) String() string {
 func (*TrafficSplit) ProtoMessage() {}
 
 func (x *TrafficSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[44]
+	mi := &file_quorate_v1_registry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4180,7 @@ func (x *TrafficSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficSplit.ProtoReflect.Descriptor instead.
 func (*TrafficSplit) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{44}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TrafficSplit) GetVersion() string {
@@ -4008,7 +4210,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[45]
+	mi := &file_quorate_v1_registry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4020,7 +4222,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[45]
+	mi := &file_quorate_v1_registry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4033,7 +4235,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{45}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RateLimit) GetPerSecond() uint32 {
@@ -4063,7 +4265,7 @@ type CircuitBreaker struct {
 
 func (x *CircuitBreaker) Reset() {
 	*x = CircuitBreaker{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[46]
+	mi := &file_quorate_v1_registry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4277,7 @@ func (x *CircuitBreaker) String() string {
 func (*CircuitBreaker) ProtoMessage() {}
 
 func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[46]
+	mi := &file_quorate_v1_registry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4290,7 @@ func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CircuitBreaker.ProtoReflect.Descriptor instead.
 func (*CircuitBreaker) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{46}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CircuitBreaker) GetRequests() uint32 {
@@ -4120,7 +4322,7 @@ type RetryBudget struct {
 
 func (x *RetryBudget) Reset() {
 	*x = RetryBudget{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[47]
+	mi := &file_quorate_v1_registry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +4334,7 @@ func (x *RetryBudget) String() string {
 func (*RetryBudget) ProtoMessage() {}
 
 func (x *RetryBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[47]
+	mi := &file_quorate_v1_registry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +4347,7 @@ func (x *RetryBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryBudget.ProtoReflect.Descriptor instead.
 func (*RetryBudget) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{47}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RetryBudget) GetPermille() uint32 {
@@ -4187,7 +4389,7 @@ type OutlierEjection struct {
 
 func (x *OutlierEjection) Reset() {
 	*x = OutlierEjection{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[48]
+	mi := &file_quorate_v1_registry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4401,7 @@ func (x *OutlierEjection) String() string {
 func (*OutlierEjection) ProtoMessage() {}
 
 func (x *OutlierEjection) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[48]
+	mi := &file_quorate_v1_registry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4414,7 @@ func (x *OutlierEjection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutlierEjection.ProtoReflect.Descriptor instead.
 func (*OutlierEjection) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{48}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *OutlierEjection) GetFailures() uint32 {
@@ -4260,7 +4462,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[49]
+	mi := &file_quorate_v1_registry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +4474,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[49]
+	mi := &file_quorate_v1_registry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +4487,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{49}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetPolicyRequest) GetNamespace() string {
@@ -4333,7 +4535,7 @@ type GetPolicyResponse struct {
 
 func (x *GetPolicyResponse) Reset() {
 	*x = GetPolicyResponse{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[50]
+	mi := &file_quorate_v1_registry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4345,7 +4547,7 @@ func (x *GetPolicyResponse) String() string {
 func (*GetPolicyResponse) ProtoMessage() {}
 
 func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[50]
+	mi := &file_quorate_v1_registry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4358,7 +4560,7 @@ func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{50}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetPolicyResponse) GetPolicy() *Policy {
@@ -4412,7 +4614,7 @@ type SetPolicyRequest struct {
 
 func (x *SetPolicyRequest) Reset() {
 	*x = SetPolicyRequest{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[51]
+	mi := &file_quorate_v1_registry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4424,7 +4626,7 @@ func (x *SetPolicyRequest) String() string {
 func (*SetPolicyRequest) ProtoMessage() {}
 
 func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[51]
+	mi := &file_quorate_v1_registry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4437,7 +4639,7 @@ func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{51}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetPolicyRequest) GetNamespace() string {
@@ -4493,7 +4695,7 @@ type SetPolicyResponse struct {
 
 func (x *SetPolicyResponse) Reset() {
 	*x = SetPolicyResponse{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[52]
+	mi := &file_quorate_v1_registry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4505,7 +4707,7 @@ func (x *SetPolicyResponse) String() string {
 func (*SetPolicyResponse) ProtoMessage() {}
 
 func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[52]
+	mi := &file_quorate_v1_registry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4518,7 +4720,7 @@ func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{52}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SetPolicyResponse) GetZxid() uint64 {
@@ -4544,7 +4746,7 @@ type KeyOptions struct {
 
 func (x *KeyOptions) Reset() {
 	*x = KeyOptions{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[53]
+	mi := &file_quorate_v1_registry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4758,7 @@ func (x *KeyOptions) String() string {
 func (*KeyOptions) ProtoMessage() {}
 
 func (x *KeyOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[53]
+	mi := &file_quorate_v1_registry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4771,7 @@ func (x *KeyOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOptions.ProtoReflect.Descriptor instead.
 func (*KeyOptions) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{53}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *KeyOptions) GetFailover() bool {
@@ -4606,7 +4808,7 @@ type OwnershipWarning struct {
 
 func (x *OwnershipWarning) Reset() {
 	*x = OwnershipWarning{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[54]
+	mi := &file_quorate_v1_registry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4618,7 +4820,7 @@ func (x *OwnershipWarning) String() string {
 func (*OwnershipWarning) ProtoMessage() {}
 
 func (x *OwnershipWarning) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[54]
+	mi := &file_quorate_v1_registry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4631,7 +4833,7 @@ func (x *OwnershipWarning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OwnershipWarning.ProtoReflect.Descriptor instead.
 func (*OwnershipWarning) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{54}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *OwnershipWarning) GetCause() string {
@@ -4661,7 +4863,7 @@ type ServiceIdentity struct {
 
 func (x *ServiceIdentity) Reset() {
 	*x = ServiceIdentity{}
-	mi := &file_quorate_v1_registry_proto_msgTypes[55]
+	mi := &file_quorate_v1_registry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4673,7 +4875,7 @@ func (x *ServiceIdentity) String() string {
 func (*ServiceIdentity) ProtoMessage() {}
 
 func (x *ServiceIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_registry_proto_msgTypes[55]
+	mi := &file_quorate_v1_registry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4686,7 +4888,7 @@ func (x *ServiceIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceIdentity.ProtoReflect.Descriptor instead.
 func (*ServiceIdentity) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{55}
+	return file_quorate_v1_registry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ServiceIdentity) GetNames() []string {
@@ -4933,11 +5135,12 @@ const file_quorate_v1_registry_proto_rawDesc = "" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12*\n" +
 	"\x06policy\x18\x04 \x01(\v2\x12.quorate.v1.PolicyR\x06policy\x12%\n" +
 	"\x0epolicy_removed\x18\x05 \x01(\bR\rpolicyRemoved\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\x04R\aversion\"\xb7\x01\n" +
+	"\aversion\x18\x06 \x01(\x04R\aversion\"\xeb\x01\n" +
 	"\rReportRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x124\n" +
-	"\areports\x18\x03 \x03(\v2\x1a.quorate.v1.InstanceReportR\areports\x128\n" +
+	"\areports\x18\x03 \x03(\v2\x1a.quorate.v1.InstanceReportR\areports\x122\n" +
+	"\arepeats\x18\x04 \x01(\v2\x18.quorate.v1.ReportTicketR\arepeats\x128\n" +
 	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"\x86\x02\n" +
 	"\x12ReportCheckRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
@@ -4968,9 +5171,22 @@ const file_quorate_v1_registry_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x17\n" +
 	"\x04load\x18\x04 \x01(\rH\x01R\x04load\x88\x01\x01B\t\n" +
 	"\a_healthB\a\n" +
-	"\x05_load\"*\n" +
+	"\x05_load\"\\\n" +
 	"\x0eReportResponse\x12\x18\n" +
-	"\aunknown\x18\x01 \x01(\rR\aunknown\"\xa4\x06\n" +
+	"\aunknown\x18\x01 \x01(\rR\aunknown\x120\n" +
+	"\x06ticket\x18\x02 \x01(\v2\x18.quorate.v1.ReportTicketR\x06ticket\"x\n" +
+	"\fReportTicket\x12\x18\n" +
+	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\x126\n" +
+	"\breplaces\x18\x03 \x03(\v2\x1a.quorate.v1.InstanceReportR\breplaces\"\xa1\x01\n" +
+	"\x14ConfirmReportRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1f\n" +
+	"\vinstance_id\x18\x03 \x01(\tR\n" +
+	"instanceId\x120\n" +
+	"\x06ticket\x18\x04 \x01(\v2\x18.quorate.v1.ReportTicketR\x06ticket\"5\n" +
+	"\x15ConfirmReportResponse\x12\x1c\n" +
+	"\tconfirmed\x18\x01 \x01(\bR\tconfirmed\"\xa4\x06\n" +
 	"\x06Policy\x123\n" +
 	"\tbalancing\x18\x01 \x01(\x0e2\x15.quorate.v1.BalancingR\tbalancing\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12&\n" +
@@ -5084,7 +5300,7 @@ const file_quorate_v1_registry_proto_rawDesc = "" +
 	"\x10BALANCING_MAGLEV\x10\b*0\n" +
 	"\aRingKey\x12\x14\n" +
 	"\x10RING_KEY_ADDRESS\x10\x00\x12\x0f\n" +
-	"\vRING_KEY_ID\x10\x012\xa4\b\n" +
+	"\vRING_KEY_ID\x10\x012\xfa\b\n" +
 	"\bRegistry\x12E\n" +
 	"\bRegister\x12\x1b.quorate.v1.RegisterRequest\x1a\x1c.quorate.v1.RegisterResponse\x12?\n" +
 	"\x04Keep\x12\x1b.quorate.v1.RegisterRequest\x1a\x18.quorate.v1.KeepResponse0\x01\x12H\n" +
@@ -5095,7 +5311,8 @@ const file_quorate_v1_registry_proto_rawDesc = "" +
 	"\fListServices\x12\x1f.quorate.v1.ListServicesRequest\x1a .quorate.v1.ListServicesResponse\x12E\n" +
 	"\bDiscover\x12\x1b.quorate.v1.DiscoverRequest\x1a\x1c.quorate.v1.DiscoverResponse\x12S\n" +
 	"\fWatchService\x12\x1f.quorate.v1.WatchServiceRequest\x1a .quorate.v1.WatchServiceResponse0\x01\x12?\n" +
-	"\x06Report\x12\x19.quorate.v1.ReportRequest\x1a\x1a.quorate.v1.ReportResponse\x12N\n" +
+	"\x06Report\x12\x19.quorate.v1.ReportRequest\x1a\x1a.quorate.v1.ReportResponse\x12T\n" +
+	"\rConfirmReport\x12 .quorate.v1.ConfirmReportRequest\x1a!.quorate.v1.ConfirmReportResponse\x12N\n" +
 	"\vReportCheck\x12\x1e.quorate.v1.ReportCheckRequest\x1a\x1f.quorate.v1.ReportCheckResponse\x12N\n" +
 	"\vGetFeatures\x12\x1e.quorate.v1.GetFeaturesRequest\x1a\x1f.quorate.v1.GetFeaturesResponse\x12Q\n" +
 	"\fReportDemand\x12\x1f.quorate.v1.ReportDemandRequest\x1a .quorate.v1.ReportDemandResponse\x12H\n" +
@@ -5115,83 +5332,86 @@ func file_quorate_v1_registry_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_registry_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_quorate_v1_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_quorate_v1_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_quorate_v1_registry_proto_goTypes = []any{
-	(Health)(0),                  // 0: quorate.v1.Health
-	(Mode)(0),                    // 1: quorate.v1.Mode
-	(InstanceStatus)(0),          // 2: quorate.v1.InstanceStatus
-	(Balancing)(0),               // 3: quorate.v1.Balancing
-	(RingKey)(0),                 // 4: quorate.v1.RingKey
-	(*Locality)(nil),             // 5: quorate.v1.Locality
-	(*Instance)(nil),             // 6: quorate.v1.Instance
-	(*InstanceAlias)(nil),        // 7: quorate.v1.InstanceAlias
-	(*InstanceCheck)(nil),        // 8: quorate.v1.InstanceCheck
-	(*HttpProbe)(nil),            // 9: quorate.v1.HttpProbe
-	(*ProbeHeader)(nil),          // 10: quorate.v1.ProbeHeader
-	(*StatusRange)(nil),          // 11: quorate.v1.StatusRange
-	(*ProbeTls)(nil),             // 12: quorate.v1.ProbeTls
-	(*CheckResult)(nil),          // 13: quorate.v1.CheckResult
-	(*LastCheckResult)(nil),      // 14: quorate.v1.LastCheckResult
-	(*HealthCheck)(nil),          // 15: quorate.v1.HealthCheck
-	(*TcpCheck)(nil),             // 16: quorate.v1.TcpCheck
-	(*HttpCheck)(nil),            // 17: quorate.v1.HttpCheck
-	(*GrpcCheck)(nil),            // 18: quorate.v1.GrpcCheck
-	(*RegisterRequest)(nil),      // 19: quorate.v1.RegisterRequest
-	(*RegisterResponse)(nil),     // 20: quorate.v1.RegisterResponse
-	(*KeepResponse)(nil),         // 21: quorate.v1.KeepResponse
-	(*HeartbeatRequest)(nil),     // 22: quorate.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),    // 23: quorate.v1.HeartbeatResponse
-	(*DeregisterRequest)(nil),    // 24: quorate.v1.DeregisterRequest
-	(*DeregisterResponse)(nil),   // 25: quorate.v1.DeregisterResponse
-	(*SetModeRequest)(nil),       // 26: quorate.v1.SetModeRequest
-	(*SetModeResponse)(nil),      // 27: quorate.v1.SetModeResponse
-	(*ListServicesRequest)(nil),  // 28: quorate.v1.ListServicesRequest
-	(*ListServicesResponse)(nil), // 29: quorate.v1.ListServicesResponse
-	(*ServiceSummary)(nil),       // 30: quorate.v1.ServiceSummary
-	(*InstanceFilter)(nil),       // 31: quorate.v1.InstanceFilter
-	(*DiscoverRequest)(nil),      // 32: quorate.v1.DiscoverRequest
-	(*DiscoverResponse)(nil),     // 33: quorate.v1.DiscoverResponse
-	(*WatchServiceRequest)(nil),  // 34: quorate.v1.WatchServiceRequest
-	(*WatchServiceResponse)(nil), // 35: quorate.v1.WatchServiceResponse
-	(*ReportRequest)(nil),        // 36: quorate.v1.ReportRequest
-	(*ReportCheckRequest)(nil),   // 37: quorate.v1.ReportCheckRequest
-	(*ReportCheckResponse)(nil),  // 38: quorate.v1.ReportCheckResponse
-	(*GetFeaturesRequest)(nil),   // 39: quorate.v1.GetFeaturesRequest
-	(*GetFeaturesResponse)(nil),  // 40: quorate.v1.GetFeaturesResponse
-	(*ReportDemandRequest)(nil),  // 41: quorate.v1.ReportDemandRequest
-	(*ReportDemandResponse)(nil), // 42: quorate.v1.ReportDemandResponse
-	(*InstanceReport)(nil),       // 43: quorate.v1.InstanceReport
-	(*ReportResponse)(nil),       // 44: quorate.v1.ReportResponse
-	(*Policy)(nil),               // 45: quorate.v1.Policy
-	(*RouteList)(nil),            // 46: quorate.v1.RouteList
-	(*Route)(nil),                // 47: quorate.v1.Route
-	(*HeaderMatch)(nil),          // 48: quorate.v1.HeaderMatch
-	(*TrafficSplit)(nil),         // 49: quorate.v1.TrafficSplit
-	(*RateLimit)(nil),            // 50: quorate.v1.RateLimit
-	(*CircuitBreaker)(nil),       // 51: quorate.v1.CircuitBreaker
-	(*RetryBudget)(nil),          // 52: quorate.v1.RetryBudget
-	(*OutlierEjection)(nil),      // 53: quorate.v1.OutlierEjection
-	(*GetPolicyRequest)(nil),     // 54: quorate.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),    // 55: quorate.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),     // 56: quorate.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),    // 57: quorate.v1.SetPolicyResponse
-	(*KeyOptions)(nil),           // 58: quorate.v1.KeyOptions
-	(*OwnershipWarning)(nil),     // 59: quorate.v1.OwnershipWarning
-	(*ServiceIdentity)(nil),      // 60: quorate.v1.ServiceIdentity
-	nil,                          // 61: quorate.v1.Instance.PortsEntry
-	nil,                          // 62: quorate.v1.Instance.MetadataEntry
-	nil,                          // 63: quorate.v1.InstanceFilter.MetadataEntry
-	nil,                          // 64: quorate.v1.DiscoverResponse.TrafficEntry
-	(*Lease)(nil),                // 65: quorate.v1.Lease
-	(*Adjustments)(nil),          // 66: quorate.v1.Adjustments
-	(*RequestId)(nil),            // 67: quorate.v1.RequestId
-	(*Credential)(nil),           // 68: quorate.v1.Credential
-	(*Consistency)(nil),          // 69: quorate.v1.Consistency
+	(Health)(0),                   // 0: quorate.v1.Health
+	(Mode)(0),                     // 1: quorate.v1.Mode
+	(InstanceStatus)(0),           // 2: quorate.v1.InstanceStatus
+	(Balancing)(0),                // 3: quorate.v1.Balancing
+	(RingKey)(0),                  // 4: quorate.v1.RingKey
+	(*Locality)(nil),              // 5: quorate.v1.Locality
+	(*Instance)(nil),              // 6: quorate.v1.Instance
+	(*InstanceAlias)(nil),         // 7: quorate.v1.InstanceAlias
+	(*InstanceCheck)(nil),         // 8: quorate.v1.InstanceCheck
+	(*HttpProbe)(nil),             // 9: quorate.v1.HttpProbe
+	(*ProbeHeader)(nil),           // 10: quorate.v1.ProbeHeader
+	(*StatusRange)(nil),           // 11: quorate.v1.StatusRange
+	(*ProbeTls)(nil),              // 12: quorate.v1.ProbeTls
+	(*CheckResult)(nil),           // 13: quorate.v1.CheckResult
+	(*LastCheckResult)(nil),       // 14: quorate.v1.LastCheckResult
+	(*HealthCheck)(nil),           // 15: quorate.v1.HealthCheck
+	(*TcpCheck)(nil),              // 16: quorate.v1.TcpCheck
+	(*HttpCheck)(nil),             // 17: quorate.v1.HttpCheck
+	(*GrpcCheck)(nil),             // 18: quorate.v1.GrpcCheck
+	(*RegisterRequest)(nil),       // 19: quorate.v1.RegisterRequest
+	(*RegisterResponse)(nil),      // 20: quorate.v1.RegisterResponse
+	(*KeepResponse)(nil),          // 21: quorate.v1.KeepResponse
+	(*HeartbeatRequest)(nil),      // 22: quorate.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),     // 23: quorate.v1.HeartbeatResponse
+	(*DeregisterRequest)(nil),     // 24: quorate.v1.DeregisterRequest
+	(*DeregisterResponse)(nil),    // 25: quorate.v1.DeregisterResponse
+	(*SetModeRequest)(nil),        // 26: quorate.v1.SetModeRequest
+	(*SetModeResponse)(nil),       // 27: quorate.v1.SetModeResponse
+	(*ListServicesRequest)(nil),   // 28: quorate.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),  // 29: quorate.v1.ListServicesResponse
+	(*ServiceSummary)(nil),        // 30: quorate.v1.ServiceSummary
+	(*InstanceFilter)(nil),        // 31: quorate.v1.InstanceFilter
+	(*DiscoverRequest)(nil),       // 32: quorate.v1.DiscoverRequest
+	(*DiscoverResponse)(nil),      // 33: quorate.v1.DiscoverResponse
+	(*WatchServiceRequest)(nil),   // 34: quorate.v1.WatchServiceRequest
+	(*WatchServiceResponse)(nil),  // 35: quorate.v1.WatchServiceResponse
+	(*ReportRequest)(nil),         // 36: quorate.v1.ReportRequest
+	(*ReportCheckRequest)(nil),    // 37: quorate.v1.ReportCheckRequest
+	(*ReportCheckResponse)(nil),   // 38: quorate.v1.ReportCheckResponse
+	(*GetFeaturesRequest)(nil),    // 39: quorate.v1.GetFeaturesRequest
+	(*GetFeaturesResponse)(nil),   // 40: quorate.v1.GetFeaturesResponse
+	(*ReportDemandRequest)(nil),   // 41: quorate.v1.ReportDemandRequest
+	(*ReportDemandResponse)(nil),  // 42: quorate.v1.ReportDemandResponse
+	(*InstanceReport)(nil),        // 43: quorate.v1.InstanceReport
+	(*ReportResponse)(nil),        // 44: quorate.v1.ReportResponse
+	(*ReportTicket)(nil),          // 45: quorate.v1.ReportTicket
+	(*ConfirmReportRequest)(nil),  // 46: quorate.v1.ConfirmReportRequest
+	(*ConfirmReportResponse)(nil), // 47: quorate.v1.ConfirmReportResponse
+	(*Policy)(nil),                // 48: quorate.v1.Policy
+	(*RouteList)(nil),             // 49: quorate.v1.RouteList
+	(*Route)(nil),                 // 50: quorate.v1.Route
+	(*HeaderMatch)(nil),           // 51: quorate.v1.HeaderMatch
+	(*TrafficSplit)(nil),          // 52: quorate.v1.TrafficSplit
+	(*RateLimit)(nil),             // 53: quorate.v1.RateLimit
+	(*CircuitBreaker)(nil),        // 54: quorate.v1.CircuitBreaker
+	(*RetryBudget)(nil),           // 55: quorate.v1.RetryBudget
+	(*OutlierEjection)(nil),       // 56: quorate.v1.OutlierEjection
+	(*GetPolicyRequest)(nil),      // 57: quorate.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),     // 58: quorate.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),      // 59: quorate.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),     // 60: quorate.v1.SetPolicyResponse
+	(*KeyOptions)(nil),            // 61: quorate.v1.KeyOptions
+	(*OwnershipWarning)(nil),      // 62: quorate.v1.OwnershipWarning
+	(*ServiceIdentity)(nil),       // 63: quorate.v1.ServiceIdentity
+	nil,                           // 64: quorate.v1.Instance.PortsEntry
+	nil,                           // 65: quorate.v1.Instance.MetadataEntry
+	nil,                           // 66: quorate.v1.InstanceFilter.MetadataEntry
+	nil,                           // 67: quorate.v1.DiscoverResponse.TrafficEntry
+	(*Lease)(nil),                 // 68: quorate.v1.Lease
+	(*Adjustments)(nil),           // 69: quorate.v1.Adjustments
+	(*RequestId)(nil),             // 70: quorate.v1.RequestId
+	(*Credential)(nil),            // 71: quorate.v1.Credential
+	(*Consistency)(nil),           // 72: quorate.v1.Consistency
 }
 var file_quorate_v1_registry_proto_depIdxs = []int32{
-	61, // 0: quorate.v1.Instance.ports:type_name -> quorate.v1.Instance.PortsEntry
+	64, // 0: quorate.v1.Instance.ports:type_name -> quorate.v1.Instance.PortsEntry
 	5,  // 1: quorate.v1.Instance.locality:type_name -> quorate.v1.Locality
-	62, // 2: quorate.v1.Instance.metadata:type_name -> quorate.v1.Instance.MetadataEntry
+	65, // 2: quorate.v1.Instance.metadata:type_name -> quorate.v1.Instance.MetadataEntry
 	0,  // 3: quorate.v1.Instance.health:type_name -> quorate.v1.Health
 	1,  // 4: quorate.v1.Instance.mode:type_name -> quorate.v1.Mode
 	15, // 5: quorate.v1.Instance.check:type_name -> quorate.v1.HealthCheck
@@ -5213,92 +5433,98 @@ var file_quorate_v1_registry_proto_depIdxs = []int32{
 	17, // 21: quorate.v1.HealthCheck.http:type_name -> quorate.v1.HttpCheck
 	18, // 22: quorate.v1.HealthCheck.grpc:type_name -> quorate.v1.GrpcCheck
 	6,  // 23: quorate.v1.RegisterRequest.instance:type_name -> quorate.v1.Instance
-	65, // 24: quorate.v1.RegisterRequest.lease:type_name -> quorate.v1.Lease
-	66, // 25: quorate.v1.RegisterRequest.adjustments:type_name -> quorate.v1.Adjustments
-	67, // 26: quorate.v1.RegisterRequest.request_id:type_name -> quorate.v1.RequestId
-	68, // 27: quorate.v1.RegisterRequest.credentials:type_name -> quorate.v1.Credential
-	65, // 28: quorate.v1.RegisterResponse.lease:type_name -> quorate.v1.Lease
-	65, // 29: quorate.v1.KeepResponse.lease:type_name -> quorate.v1.Lease
-	65, // 30: quorate.v1.HeartbeatRequest.lease:type_name -> quorate.v1.Lease
-	65, // 31: quorate.v1.DeregisterRequest.lease:type_name -> quorate.v1.Lease
-	67, // 32: quorate.v1.DeregisterRequest.request_id:type_name -> quorate.v1.RequestId
-	68, // 33: quorate.v1.DeregisterRequest.credentials:type_name -> quorate.v1.Credential
+	68, // 24: quorate.v1.RegisterRequest.lease:type_name -> quorate.v1.Lease
+	69, // 25: quorate.v1.RegisterRequest.adjustments:type_name -> quorate.v1.Adjustments
+	70, // 26: quorate.v1.RegisterRequest.request_id:type_name -> quorate.v1.RequestId
+	71, // 27: quorate.v1.RegisterRequest.credentials:type_name -> quorate.v1.Credential
+	68, // 28: quorate.v1.RegisterResponse.lease:type_name -> quorate.v1.Lease
+	68, // 29: quorate.v1.KeepResponse.lease:type_name -> quorate.v1.Lease
+	68, // 30: quorate.v1.HeartbeatRequest.lease:type_name -> quorate.v1.Lease
+	68, // 31: quorate.v1.DeregisterRequest.lease:type_name -> quorate.v1.Lease
+	70, // 32: quorate.v1.DeregisterRequest.request_id:type_name -> quorate.v1.RequestId
+	71, // 33: quorate.v1.DeregisterRequest.credentials:type_name -> quorate.v1.Credential
 	1,  // 34: quorate.v1.SetModeRequest.mode:type_name -> quorate.v1.Mode
-	67, // 35: quorate.v1.SetModeRequest.request_id:type_name -> quorate.v1.RequestId
-	68, // 36: quorate.v1.SetModeRequest.credentials:type_name -> quorate.v1.Credential
-	69, // 37: quorate.v1.ListServicesRequest.consistency:type_name -> quorate.v1.Consistency
-	68, // 38: quorate.v1.ListServicesRequest.credentials:type_name -> quorate.v1.Credential
+	70, // 35: quorate.v1.SetModeRequest.request_id:type_name -> quorate.v1.RequestId
+	71, // 36: quorate.v1.SetModeRequest.credentials:type_name -> quorate.v1.Credential
+	72, // 37: quorate.v1.ListServicesRequest.consistency:type_name -> quorate.v1.Consistency
+	71, // 38: quorate.v1.ListServicesRequest.credentials:type_name -> quorate.v1.Credential
 	30, // 39: quorate.v1.ListServicesResponse.services:type_name -> quorate.v1.ServiceSummary
-	63, // 40: quorate.v1.InstanceFilter.metadata:type_name -> quorate.v1.InstanceFilter.MetadataEntry
+	66, // 40: quorate.v1.InstanceFilter.metadata:type_name -> quorate.v1.InstanceFilter.MetadataEntry
 	31, // 41: quorate.v1.DiscoverRequest.filter:type_name -> quorate.v1.InstanceFilter
-	69, // 42: quorate.v1.DiscoverRequest.consistency:type_name -> quorate.v1.Consistency
-	68, // 43: quorate.v1.DiscoverRequest.credentials:type_name -> quorate.v1.Credential
+	72, // 42: quorate.v1.DiscoverRequest.consistency:type_name -> quorate.v1.Consistency
+	71, // 43: quorate.v1.DiscoverRequest.credentials:type_name -> quorate.v1.Credential
 	6,  // 44: quorate.v1.DiscoverResponse.instances:type_name -> quorate.v1.Instance
-	45, // 45: quorate.v1.DiscoverResponse.policy:type_name -> quorate.v1.Policy
-	64, // 46: quorate.v1.DiscoverResponse.traffic:type_name -> quorate.v1.DiscoverResponse.TrafficEntry
-	59, // 47: quorate.v1.DiscoverResponse.warnings:type_name -> quorate.v1.OwnershipWarning
+	48, // 45: quorate.v1.DiscoverResponse.policy:type_name -> quorate.v1.Policy
+	67, // 46: quorate.v1.DiscoverResponse.traffic:type_name -> quorate.v1.DiscoverResponse.TrafficEntry
+	62, // 47: quorate.v1.DiscoverResponse.warnings:type_name -> quorate.v1.OwnershipWarning
 	31, // 48: quorate.v1.WatchServiceRequest.filter:type_name -> quorate.v1.InstanceFilter
-	68, // 49: quorate.v1.WatchServiceRequest.credentials:type_name -> quorate.v1.Credential
+	71, // 49: quorate.v1.WatchServiceRequest.credentials:type_name -> quorate.v1.Credential
 	6,  // 50: quorate.v1.WatchServiceResponse.put:type_name -> quorate.v1.Instance
-	45, // 51: quorate.v1.WatchServiceResponse.policy:type_name -> quorate.v1.Policy
+	48, // 51: quorate.v1.WatchServiceResponse.policy:type_name -> quorate.v1.Policy
 	43, // 52: quorate.v1.ReportRequest.reports:type_name -> quorate.v1.InstanceReport
-	68, // 53: quorate.v1.ReportRequest.credentials:type_name -> quorate.v1.Credential
-	0,  // 54: quorate.v1.ReportCheckRequest.health:type_name -> quorate.v1.Health
-	68, // 55: quorate.v1.ReportCheckRequest.credentials:type_name -> quorate.v1.Credential
-	68, // 56: quorate.v1.ReportDemandRequest.credentials:type_name -> quorate.v1.Credential
-	0,  // 57: quorate.v1.InstanceReport.health:type_name -> quorate.v1.Health
-	3,  // 58: quorate.v1.Policy.balancing:type_name -> quorate.v1.Balancing
-	49, // 59: quorate.v1.Policy.split:type_name -> quorate.v1.TrafficSplit
-	50, // 60: quorate.v1.Policy.rate_limit:type_name -> quorate.v1.RateLimit
-	51, // 61: quorate.v1.Policy.circuit_breaker:type_name -> quorate.v1.CircuitBreaker
-	52, // 62: quorate.v1.Policy.retry_budget:type_name -> quorate.v1.RetryBudget
-	53, // 63: quorate.v1.Policy.outlier:type_name -> quorate.v1.OutlierEjection
-	46, // 64: quorate.v1.Policy.routes:type_name -> quorate.v1.RouteList
-	58, // 65: quorate.v1.Policy.keys:type_name -> quorate.v1.KeyOptions
-	60, // 66: quorate.v1.Policy.identity:type_name -> quorate.v1.ServiceIdentity
-	47, // 67: quorate.v1.RouteList.routes:type_name -> quorate.v1.Route
-	48, // 68: quorate.v1.Route.headers:type_name -> quorate.v1.HeaderMatch
-	49, // 69: quorate.v1.Route.split:type_name -> quorate.v1.TrafficSplit
-	69, // 70: quorate.v1.GetPolicyRequest.consistency:type_name -> quorate.v1.Consistency
-	68, // 71: quorate.v1.GetPolicyRequest.credentials:type_name -> quorate.v1.Credential
-	45, // 72: quorate.v1.GetPolicyResponse.policy:type_name -> quorate.v1.Policy
-	59, // 73: quorate.v1.GetPolicyResponse.warnings:type_name -> quorate.v1.OwnershipWarning
-	45, // 74: quorate.v1.SetPolicyRequest.policy:type_name -> quorate.v1.Policy
-	68, // 75: quorate.v1.SetPolicyRequest.credentials:type_name -> quorate.v1.Credential
-	4,  // 76: quorate.v1.KeyOptions.ring_key:type_name -> quorate.v1.RingKey
-	19, // 77: quorate.v1.Registry.Register:input_type -> quorate.v1.RegisterRequest
-	19, // 78: quorate.v1.Registry.Keep:input_type -> quorate.v1.RegisterRequest
-	22, // 79: quorate.v1.Registry.Heartbeat:input_type -> quorate.v1.HeartbeatRequest
-	24, // 80: quorate.v1.Registry.Deregister:input_type -> quorate.v1.DeregisterRequest
-	26, // 81: quorate.v1.Registry.SetMode:input_type -> quorate.v1.SetModeRequest
-	28, // 82: quorate.v1.Registry.ListServices:input_type -> quorate.v1.ListServicesRequest
-	32, // 83: quorate.v1.Registry.Discover:input_type -> quorate.v1.DiscoverRequest
-	34, // 84: quorate.v1.Registry.WatchService:input_type -> quorate.v1.WatchServiceRequest
-	36, // 85: quorate.v1.Registry.Report:input_type -> quorate.v1.ReportRequest
-	37, // 86: quorate.v1.Registry.ReportCheck:input_type -> quorate.v1.ReportCheckRequest
-	39, // 87: quorate.v1.Registry.GetFeatures:input_type -> quorate.v1.GetFeaturesRequest
-	41, // 88: quorate.v1.Registry.ReportDemand:input_type -> quorate.v1.ReportDemandRequest
-	54, // 89: quorate.v1.Registry.GetPolicy:input_type -> quorate.v1.GetPolicyRequest
-	56, // 90: quorate.v1.Registry.SetPolicy:input_type -> quorate.v1.SetPolicyRequest
-	20, // 91: quorate.v1.Registry.Register:output_type -> quorate.v1.RegisterResponse
-	21, // 92: quorate.v1.Registry.Keep:output_type -> quorate.v1.KeepResponse
-	23, // 93: quorate.v1.Registry.Heartbeat:output_type -> quorate.v1.HeartbeatResponse
-	25, // 94: quorate.v1.Registry.Deregister:output_type -> quorate.v1.DeregisterResponse
-	27, // 95: quorate.v1.Registry.SetMode:output_type -> quorate.v1.SetModeResponse
-	29, // 96: quorate.v1.Registry.ListServices:output_type -> quorate.v1.ListServicesResponse
-	33, // 97: quorate.v1.Registry.Discover:output_type -> quorate.v1.DiscoverResponse
-	35, // 98: quorate.v1.Registry.WatchService:output_type -> quorate.v1.WatchServiceResponse
-	44, // 99: quorate.v1.Registry.Report:output_type -> quorate.v1.ReportResponse
-	38, // 100: quorate.v1.Registry.ReportCheck:output_type -> quorate.v1.ReportCheckResponse
-	40, // 101: quorate.v1.Registry.GetFeatures:output_type -> quorate.v1.GetFeaturesResponse
-	42, // 102: quorate.v1.Registry.ReportDemand:output_type -> quorate.v1.ReportDemandResponse
-	55, // 103: quorate.v1.Registry.GetPolicy:output_type -> quorate.v1.GetPolicyResponse
-	57, // 104: quorate.v1.Registry.SetPolicy:output_type -> quorate.v1.SetPolicyResponse
-	91, // [91:105] is the sub-list for method output_type
-	77, // [77:91] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	45, // 53: quorate.v1.ReportRequest.repeats:type_name -> quorate.v1.ReportTicket
+	71, // 54: quorate.v1.ReportRequest.credentials:type_name -> quorate.v1.Credential
+	0,  // 55: quorate.v1.ReportCheckRequest.health:type_name -> quorate.v1.Health
+	71, // 56: quorate.v1.ReportCheckRequest.credentials:type_name -> quorate.v1.Credential
+	71, // 57: quorate.v1.ReportDemandRequest.credentials:type_name -> quorate.v1.Credential
+	0,  // 58: quorate.v1.InstanceReport.health:type_name -> quorate.v1.Health
+	45, // 59: quorate.v1.ReportResponse.ticket:type_name -> quorate.v1.ReportTicket
+	43, // 60: quorate.v1.ReportTicket.replaces:type_name -> quorate.v1.InstanceReport
+	45, // 61: quorate.v1.ConfirmReportRequest.ticket:type_name -> quorate.v1.ReportTicket
+	3,  // 62: quorate.v1.Policy.balancing:type_name -> quorate.v1.Balancing
+	52, // 63: quorate.v1.Policy.split:type_name -> quorate.v1.TrafficSplit
+	53, // 64: quorate.v1.Policy.rate_limit:type_name -> quorate.v1.RateLimit
+	54, // 65: quorate.v1.Policy.circuit_breaker:type_name -> quorate.v1.CircuitBreaker
+	55, // 66: quorate.v1.Policy.retry_budget:type_name -> quorate.v1.RetryBudget
+	56, // 67: quorate.v1.Policy.outlier:type_name -> quorate.v1.OutlierEjection
+	49, // 68: quorate.v1.Policy.routes:type_name -> quorate.v1.RouteList
+	61, // 69: quorate.v1.Policy.keys:type_name -> quorate.v1.KeyOptions
+	63, // 70: quorate.v1.Policy.identity:type_name -> quorate.v1.ServiceIdentity
+	50, // 71: quorate.v1.RouteList.routes:type_name -> quorate.v1.Route
+	51, // 72: quorate.v1.Route.headers:type_name -> quorate.v1.HeaderMatch
+	52, // 73: quorate.v1.Route.split:type_name -> quorate.v1.TrafficSplit
+	72, // 74: quorate.v1.GetPolicyRequest.consistency:type_name -> quorate.v1.Consistency
+	71, // 75: quorate.v1.GetPolicyRequest.credentials:type_name -> quorate.v1.Credential
+	48, // 76: quorate.v1.GetPolicyResponse.policy:type_name -> quorate.v1.Policy
+	62, // 77: quorate.v1.GetPolicyResponse.warnings:type_name -> quorate.v1.OwnershipWarning
+	48, // 78: quorate.v1.SetPolicyRequest.policy:type_name -> quorate.v1.Policy
+	71, // 79: quorate.v1.SetPolicyRequest.credentials:type_name -> quorate.v1.Credential
+	4,  // 80: quorate.v1.KeyOptions.ring_key:type_name -> quorate.v1.RingKey
+	19, // 81: quorate.v1.Registry.Register:input_type -> quorate.v1.RegisterRequest
+	19, // 82: quorate.v1.Registry.Keep:input_type -> quorate.v1.RegisterRequest
+	22, // 83: quorate.v1.Registry.Heartbeat:input_type -> quorate.v1.HeartbeatRequest
+	24, // 84: quorate.v1.Registry.Deregister:input_type -> quorate.v1.DeregisterRequest
+	26, // 85: quorate.v1.Registry.SetMode:input_type -> quorate.v1.SetModeRequest
+	28, // 86: quorate.v1.Registry.ListServices:input_type -> quorate.v1.ListServicesRequest
+	32, // 87: quorate.v1.Registry.Discover:input_type -> quorate.v1.DiscoverRequest
+	34, // 88: quorate.v1.Registry.WatchService:input_type -> quorate.v1.WatchServiceRequest
+	36, // 89: quorate.v1.Registry.Report:input_type -> quorate.v1.ReportRequest
+	46, // 90: quorate.v1.Registry.ConfirmReport:input_type -> quorate.v1.ConfirmReportRequest
+	37, // 91: quorate.v1.Registry.ReportCheck:input_type -> quorate.v1.ReportCheckRequest
+	39, // 92: quorate.v1.Registry.GetFeatures:input_type -> quorate.v1.GetFeaturesRequest
+	41, // 93: quorate.v1.Registry.ReportDemand:input_type -> quorate.v1.ReportDemandRequest
+	57, // 94: quorate.v1.Registry.GetPolicy:input_type -> quorate.v1.GetPolicyRequest
+	59, // 95: quorate.v1.Registry.SetPolicy:input_type -> quorate.v1.SetPolicyRequest
+	20, // 96: quorate.v1.Registry.Register:output_type -> quorate.v1.RegisterResponse
+	21, // 97: quorate.v1.Registry.Keep:output_type -> quorate.v1.KeepResponse
+	23, // 98: quorate.v1.Registry.Heartbeat:output_type -> quorate.v1.HeartbeatResponse
+	25, // 99: quorate.v1.Registry.Deregister:output_type -> quorate.v1.DeregisterResponse
+	27, // 100: quorate.v1.Registry.SetMode:output_type -> quorate.v1.SetModeResponse
+	29, // 101: quorate.v1.Registry.ListServices:output_type -> quorate.v1.ListServicesResponse
+	33, // 102: quorate.v1.Registry.Discover:output_type -> quorate.v1.DiscoverResponse
+	35, // 103: quorate.v1.Registry.WatchService:output_type -> quorate.v1.WatchServiceResponse
+	44, // 104: quorate.v1.Registry.Report:output_type -> quorate.v1.ReportResponse
+	47, // 105: quorate.v1.Registry.ConfirmReport:output_type -> quorate.v1.ConfirmReportResponse
+	38, // 106: quorate.v1.Registry.ReportCheck:output_type -> quorate.v1.ReportCheckResponse
+	40, // 107: quorate.v1.Registry.GetFeatures:output_type -> quorate.v1.GetFeaturesResponse
+	42, // 108: quorate.v1.Registry.ReportDemand:output_type -> quorate.v1.ReportDemandResponse
+	58, // 109: quorate.v1.Registry.GetPolicy:output_type -> quorate.v1.GetPolicyResponse
+	60, // 110: quorate.v1.Registry.SetPolicy:output_type -> quorate.v1.SetPolicyResponse
+	96, // [96:111] is the sub-list for method output_type
+	81, // [81:96] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_registry_proto_init() }
@@ -5323,17 +5549,17 @@ func file_quorate_v1_registry_proto_init() {
 	}
 	file_quorate_v1_registry_proto_msgTypes[29].OneofWrappers = []any{}
 	file_quorate_v1_registry_proto_msgTypes[38].OneofWrappers = []any{}
-	file_quorate_v1_registry_proto_msgTypes[40].OneofWrappers = []any{}
 	file_quorate_v1_registry_proto_msgTypes[43].OneofWrappers = []any{}
-	file_quorate_v1_registry_proto_msgTypes[51].OneofWrappers = []any{}
-	file_quorate_v1_registry_proto_msgTypes[53].OneofWrappers = []any{}
+	file_quorate_v1_registry_proto_msgTypes[46].OneofWrappers = []any{}
+	file_quorate_v1_registry_proto_msgTypes[54].OneofWrappers = []any{}
+	file_quorate_v1_registry_proto_msgTypes[56].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_registry_proto_rawDesc), len(file_quorate_v1_registry_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   60,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

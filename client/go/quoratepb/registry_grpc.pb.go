@@ -30,20 +30,21 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Registry_Register_FullMethodName     = "/quorate.v1.Registry/Register"
-	Registry_Keep_FullMethodName         = "/quorate.v1.Registry/Keep"
-	Registry_Heartbeat_FullMethodName    = "/quorate.v1.Registry/Heartbeat"
-	Registry_Deregister_FullMethodName   = "/quorate.v1.Registry/Deregister"
-	Registry_SetMode_FullMethodName      = "/quorate.v1.Registry/SetMode"
-	Registry_ListServices_FullMethodName = "/quorate.v1.Registry/ListServices"
-	Registry_Discover_FullMethodName     = "/quorate.v1.Registry/Discover"
-	Registry_WatchService_FullMethodName = "/quorate.v1.Registry/WatchService"
-	Registry_Report_FullMethodName       = "/quorate.v1.Registry/Report"
-	Registry_ReportCheck_FullMethodName  = "/quorate.v1.Registry/ReportCheck"
-	Registry_GetFeatures_FullMethodName  = "/quorate.v1.Registry/GetFeatures"
-	Registry_ReportDemand_FullMethodName = "/quorate.v1.Registry/ReportDemand"
-	Registry_GetPolicy_FullMethodName    = "/quorate.v1.Registry/GetPolicy"
-	Registry_SetPolicy_FullMethodName    = "/quorate.v1.Registry/SetPolicy"
+	Registry_Register_FullMethodName      = "/quorate.v1.Registry/Register"
+	Registry_Keep_FullMethodName          = "/quorate.v1.Registry/Keep"
+	Registry_Heartbeat_FullMethodName     = "/quorate.v1.Registry/Heartbeat"
+	Registry_Deregister_FullMethodName    = "/quorate.v1.Registry/Deregister"
+	Registry_SetMode_FullMethodName       = "/quorate.v1.Registry/SetMode"
+	Registry_ListServices_FullMethodName  = "/quorate.v1.Registry/ListServices"
+	Registry_Discover_FullMethodName      = "/quorate.v1.Registry/Discover"
+	Registry_WatchService_FullMethodName  = "/quorate.v1.Registry/WatchService"
+	Registry_Report_FullMethodName        = "/quorate.v1.Registry/Report"
+	Registry_ConfirmReport_FullMethodName = "/quorate.v1.Registry/ConfirmReport"
+	Registry_ReportCheck_FullMethodName   = "/quorate.v1.Registry/ReportCheck"
+	Registry_GetFeatures_FullMethodName   = "/quorate.v1.Registry/GetFeatures"
+	Registry_ReportDemand_FullMethodName  = "/quorate.v1.Registry/ReportDemand"
+	Registry_GetPolicy_FullMethodName     = "/quorate.v1.Registry/GetPolicy"
+	Registry_SetPolicy_FullMethodName     = "/quorate.v1.Registry/SetPolicy"
 )
 
 // RegistryClient is the client API for Registry service.
@@ -83,6 +84,9 @@ type RegistryClient interface {
 	// The caller needs READ and WRITE on the nodes of all reported instances; otherwise the call fails with
 	// PERMISSION_DENIED and no report is applied.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
+	// Waits until the member that accepted a report has committed it, or has dropped it for a newer one. It writes
+	// nothing. A report that is not confirmed is lost if its member stops.
+	ConfirmReport(ctx context.Context, in *ConfirmReportRequest, opts ...grpc.CallOption) (*ConfirmReportResponse, error)
 	// Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
 	// health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
 	// does not exist: register again.
@@ -214,6 +218,16 @@ func (c *registryClient) Report(ctx context.Context, in *ReportRequest, opts ...
 	return out, nil
 }
 
+func (c *registryClient) ConfirmReport(ctx context.Context, in *ConfirmReportRequest, opts ...grpc.CallOption) (*ConfirmReportResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfirmReportResponse)
+	err := c.cc.Invoke(ctx, Registry_ConfirmReport_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *registryClient) ReportCheck(ctx context.Context, in *ReportCheckRequest, opts ...grpc.CallOption) (*ReportCheckResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReportCheckResponse)
@@ -301,6 +315,9 @@ type RegistryServer interface {
 	// The caller needs READ and WRITE on the nodes of all reported instances; otherwise the call fails with
 	// PERMISSION_DENIED and no report is applied.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
+	// Waits until the member that accepted a report has committed it, or has dropped it for a newer one. It writes
+	// nothing. A report that is not confirmed is lost if its member stops.
+	ConfirmReport(context.Context, *ConfirmReportRequest) (*ConfirmReportResponse, error)
 	// Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
 	// health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
 	// does not exist: register again.
@@ -350,6 +367,9 @@ func (UnimplementedRegistryServer) WatchService(*WatchServiceRequest, grpc.Serve
 }
 func (UnimplementedRegistryServer) Report(context.Context, *ReportRequest) (*ReportResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
+}
+func (UnimplementedRegistryServer) ConfirmReport(context.Context, *ConfirmReportRequest) (*ConfirmReportResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmReport not implemented")
 }
 func (UnimplementedRegistryServer) ReportCheck(context.Context, *ReportCheckRequest) (*ReportCheckResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportCheck not implemented")
@@ -535,6 +555,24 @@ func _Registry_Report_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Registry_ConfirmReport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmReportRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RegistryServer).ConfirmReport(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Registry_ConfirmReport_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RegistryServer).ConfirmReport(ctx, req.(*ConfirmReportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Registry_ReportCheck_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReportCheckRequest)
 	if err := dec(in); err != nil {
@@ -659,6 +697,10 @@ var Registry_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Report",
 			Handler:    _Registry_Report_Handler,
+		},
+		{
+			MethodName: "ConfirmReport",
+			Handler:    _Registry_ConfirmReport_Handler,
 		},
 		{
 			MethodName: "ReportCheck",

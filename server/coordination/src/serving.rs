@@ -58,6 +58,14 @@ impl Availability {
         self.wait_serving(|state| state == Serving::Current).await;
     }
 
+    /// Waits for at most `limit` while this member is stale and may still recover.
+    pub async fn wait_for_recovery(&self, limit: Duration) {
+        let is_settled = |state| {
+            matches!(state, Serving::Current | Serving::Stale(StaleReason::Stopping | StaleReason::Removed))
+        };
+        let _ = timeout(limit, self.wait_serving(is_settled)).await;
+    }
+
     /// Resolves when this member is stale, with the reason.
     pub async fn until_stale(&self) -> StaleReason {
         match self.wait_serving(|state| state != Serving::Current).await {

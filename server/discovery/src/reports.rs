@@ -7,9 +7,13 @@
 //! A failed write, for example while there is no leader, is retried until it succeeds, a newer report arrives
 //! or the instance is deregistered. The instance may send its newer report to another member. A member
 //! therefore drops a delayed report if the instance's znode shows that a newer one has been written.
+//!
+//! A pending report is lost if the member stops. Its sender therefore gets a [`Ticket`], with which it can wait for the
+//! write, or repeat the report on another member without replacing a newer one.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -20,7 +24,7 @@ use quorate_core::id::Zxid;
 use quorate_core::registry::instance::{LOAD_MAX, TEXT_BYTES_MAX};
 use quorate_core::registry::names::{check_label, check_range, check_text};
 use quorate_core::registry::{Entry, Health, Instance, ParsedEntry, ServiceName, plan};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::writer::Writer;
@@ -51,6 +55,33 @@ pub struct Report {
     pub load: Option<u32>,
 }
 
+impl Report {
+    fn of(instance: &Instance) -> Report {
+        let health = Some((instance.health, instance.reason.clone()));
+        Report { id: instance.id.clone(), health, load: instance.load }
+    }
+}
+
+/// Identifies a report that a member has accepted, but not written yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The member's process.
+    pub process: u64,
+    /// The report's number in that process.
+    pub serial: u64,
+    /// The values that were reported earlier: the stored ones, and those that may still be written.
+    pub replaces: Vec<Report>,
+}
+
+/// The result of accepting reports.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The number of reports that were ignored because their instance is not registered.
+    pub unknown: u32,
+    /// The ticket of a single report that is pending.
+    pub ticket: Option<Ticket>,
+}
+
 /// The health and load reports that have not been written yet. Also tracks when each instance's health and
 /// load were last written, to limit the write rate.
 #[derive(Debug)]
@@ -59,6 +90,8 @@ pub struct Reports {
     /// Wakes the writer task when a report arrives.
     arrived: Notify,
     writer: Writer,
+    process: OnceLock<u64>,
+    last_serial: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +110,12 @@ struct PendingReport {
     due_since: Option<Instant>,
     /// The record that this member last tried to write. The outcome of that write may be unknown.
     proposed: Option<Instance>,
+    /// The values that were last taken for writing.
+    taken: Report,
+    /// The number of the latest report.
+    serial: u64,
+    /// The number up to which the reports are written or dropped.
+    finished: watch::Sender<u64>,
 }
 
 impl PendingReport {
@@ -95,6 +134,22 @@ impl PendingReport {
         }
     }
 
+    /// Returns the values that the instance has or may get, oldest first, given its stored record.
+    fn values(&self, stored: &Instance) -> Vec<Report> {
+        let mut values = vec![Report::of(stored)];
+        if *self.finished.borrow() < self.serial {
+            let waiting = Report { id: String::new(), health: self.health.clone(), load: self.load };
+            for later in [&self.taken, &waiting] {
+                let mut next = values[values.len() - 1].clone();
+                next.health = later.health.clone().or(next.health);
+                next.load = later.load.or(next.load);
+                values.push(next);
+            }
+        }
+        values.dedup();
+        values
+    }
+
     fn is_idle(&self, now: Instant) -> bool {
         let last = self.health_written.max(self.load_written);
         self.health.is_none()
@@ -105,11 +160,22 @@ impl PendingReport {
 
 impl Reports {
     pub(crate) fn new(writer: Writer) -> Reports {
-        Reports { waiting: Mutex::default(), arrived: Notify::new(), writer }
+        Reports {
+            waiting: Mutex::default(),
+            arrived: Notify::new(),
+            writer,
+            process: OnceLock::new(),
+            last_serial: AtomicU64::new(0),
+        }
     }
 
-    /// Queues health and load reports from a service's instances, to be written later. Returns the number of
-    /// reports that were ignored because their instance is not registered.
+    /// Returns a number that identifies this process. The ids of its writes start at a random number.
+    fn process(&self) -> u64 {
+        *self.process.get_or_init(|| self.writer.coordinator.writes().next_ticket())
+    }
+
+    /// Queues health and load reports from a service's instances, to be written later. With `repeats`, a value
+    /// is ignored if another client has replaced it since that ticket was issued.
     ///
     /// # Errors
     /// Returns `BadArguments` or `TooLarge` if a field is invalid, and `NoAuth` if the caller may not change
@@ -119,8 +185,12 @@ impl Reports {
         &self,
         service: &ServiceName,
         reports: Vec<Report>,
+        repeats: Option<&Ticket>,
         identities: &[Identity],
-    ) -> Result<u32, Error> {
+    ) -> Result<Accepted, Error> {
+        if repeats.is_some() && reports.len() != 1 {
+            return Err(Error::bad_arguments("repeats: needs exactly one report"));
+        }
         for report in &reports {
             check_label("reports.instance_id", &report.id)?;
             check_range("reports.load", report.load.unwrap_or(0).into(), 0, LOAD_MAX.into())?;
@@ -148,25 +218,60 @@ impl Reports {
             .try_for_each(|(entry, _)| self.writer.directory.check_changeable(service, entry, identities))?;
         let unknown = given - known.len();
         let identities: Arc<[Identity]> = identities.into();
+        let mut ticket = None;
         for (entry, report) in known {
-            self.enqueue(service, entry, report, &identities)?;
+            ticket = self.enqueue(service, entry, report, repeats, &identities)?;
         }
-        Ok(u32::try_from(unknown).unwrap_or(u32::MAX))
+        Ok(Accepted {
+            unknown: u32::try_from(unknown).unwrap_or(u32::MAX),
+            ticket: ticket.filter(|_| given == 1),
+        })
+    }
+
+    /// Waits until a report is written or dropped. Returns false at once if this process has not accepted it.
+    ///
+    /// # Errors
+    /// `Unavailable` if this member becomes stale first.
+    pub async fn confirm(&self, service: &ServiceName, id: &str, ticket: &Ticket) -> Result<bool, Error> {
+        if ticket.process != self.process() {
+            return Ok(false);
+        }
+        let key = (service.clone(), id.to_owned());
+        let finished = self.waiting.lock().get(&key).map(|pending| pending.finished.subscribe());
+        // An entry is removed only after its reports are finished.
+        let Some(mut finished) = finished else { return Ok(true) };
+        tokio::select! {
+            biased;
+            _ = finished.wait_for(|finished| *finished >= ticket.serial) => Ok(true),
+            reason = self.writer.coordinator.availability().until_stale() => Err(reason.into()),
+        }
     }
 
     fn enqueue(
         &self,
         service: &ServiceName,
         entry: &Arc<Entry>,
-        report: Report,
+        mut report: Report,
+        repeats: Option<&Ticket>,
         identities: &Arc<[Identity]>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<Ticket>, Error> {
         let key = (service.clone(), report.id.clone());
         let mut waiting = self.waiting.lock();
-        let is_change = changed(&entry.instance, &report.health, report.load).is_some();
+        let replaces = match waiting.get(&key).filter(|pending| pending.registered == entry.registered) {
+            Some(pending) => pending.values(&entry.instance),
+            None => vec![Report::of(&entry.instance)],
+        };
+        if let Some((ticket, latest)) = repeats.zip(replaces.last()) {
+            // Any other value is the report itself, or a newer one.
+            report.health.take_if(|_| ticket.replaces.iter().all(|old| old.health != latest.health));
+            report.load.take_if(|_| ticket.replaces.iter().all(|old| old.load != latest.load));
+        }
+        if report.health.is_none() && report.load.is_none() {
+            return Ok(None);
+        }
         if !waiting.contains_key(&key) {
-            if !is_change {
-                return Ok(());
+            if changed(&entry.instance, &report.health, report.load).is_none() {
+                return Ok(None);
             }
             if waiting.len() >= REPORTED_MAX {
                 let detail = format!(
@@ -181,26 +286,21 @@ impl Reports {
         pending.load = report.load.or(pending.load);
         pending.identities = identities.clone();
         (pending.base, pending.due_since) = (Some(entry.clone()), None);
+        pending.serial = self.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
         self.arrived.notify_one();
-        Ok(())
+        Ok(Some(Ticket { process: self.process(), serial: pending.serial, replaces }))
     }
 
-    /// Requeues a report that could not be written, unless a newer one has arrived. Drops it if the queue is
-    /// full.
-    fn requeue(&self, due: &DueReport) {
-        let key = (due.service.clone(), due.id.clone());
+    /// Writes a report, and then confirms it, or requeues those of its values that no newer report has replaced.
+    async fn finish(&self, due: &DueReport) {
+        let is_final = self.write_report(due).await;
         let mut waiting = self.waiting.lock();
-        if !waiting.contains_key(&key) && waiting.len() >= REPORTED_MAX {
-            return;
-        }
-        let pending = waiting.entry(key).or_insert_with(|| PendingReport {
-            registered: due.registered,
-            identities: due.identities.clone(),
-            base: due.base.clone(),
-            due_since: Some(due.since),
-            ..PendingReport::default()
-        });
-        if pending.registered == due.registered {
+        // Only `take_due` removes entries, and it does not run during a write.
+        let Some(pending) = waiting.get_mut(&(due.service.clone(), due.id.clone())) else { return };
+        pending.taken = Report::default();
+        if is_final {
+            pending.finished.send_replace(due.serial);
+        } else if pending.registered == due.registered {
             pending.health = pending.health.take().or_else(|| due.health.clone());
             pending.load = pending.load.or(due.load);
         }
@@ -216,7 +316,7 @@ impl Reports {
             sleep(TICK).await;
             let due = self.take_due();
             for some in due.chunks(WRITES_MAX) {
-                join_all(some.iter().map(|due| self.write_report(due))).await;
+                join_all(some.iter().map(|due| self.finish(due))).await;
             }
         }
     }
@@ -259,21 +359,34 @@ impl Reports {
                 let (registered, identities) = (waiting.registered, waiting.identities.clone());
                 let (service, id) = (service.clone(), id.clone());
                 let (base, since) = (waiting.base.clone(), *waiting.due_since.get_or_insert(now));
-                due.push(DueReport { service, id, registered, health, load, identities, base, since });
+                let serial = waiting.serial;
+                waiting.taken = Report { id: String::new(), health: health.clone(), load };
+                due.push(DueReport {
+                    service,
+                    id,
+                    registered,
+                    health,
+                    load,
+                    identities,
+                    base,
+                    since,
+                    serial,
+                });
             }
             !waiting.is_idle(now)
         });
         due
     }
 
-    async fn write_report(&self, due: &DueReport) {
+    /// Returns false if the write must be tried again.
+    async fn write_report(&self, due: &DueReport) -> bool {
         let updated = |entry: &Entry| {
             let is_same = entry.registered == due.registered;
             is_same.then(|| changed(&entry.instance, &due.health, due.load)).flatten()
         };
         let current = self.writer.directory.service(&due.service);
         if current.entry(&due.id).and_then(|entry| updated(entry)).is_none() {
-            return;
+            return true;
         }
         let change = |entry: &ParsedEntry| {
             let instance = updated(entry).filter(|instance| self.may_propose(due, entry, instance));
@@ -281,15 +394,17 @@ impl Reports {
         };
         let Err(error) = self.writer.change_entry(&due.service, &due.id, &due.identities, change).await
         else {
-            return;
+            return true;
         };
         let (service, instance) = (&due.service, &due.id);
         if may_be_written_later(error.kind) {
             tracing::debug!(%service, instance, %error, "failed to write an instance report; will retry");
-            self.requeue(due);
-        } else if error.kind != ErrorKind::NoNode {
+            return false;
+        }
+        if error.kind != ErrorKind::NoNode {
             tracing::warn!(%service, instance, %error, "instance report was rejected; dropping it");
         }
+        true
     }
 }
 
@@ -309,6 +424,7 @@ struct DueReport {
     identities: Arc<[Identity]>,
     base: Option<Arc<Entry>>,
     since: Instant,
+    serial: u64,
 }
 
 /// Compares two versions of an instance's record, and returns whether a health or load report may have been

@@ -35,7 +35,7 @@ const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections
 const TIME: &str = "/quorate.v1.Cluster/Time";
 /// The calls that keep or end what a client holds, and the two reads that precede them. A session's first
 /// frame shows whether the session is new.
-const UPKEEP: [&str; 14] = [
+const UPKEEP: [&str; 15] = [
     "/quorate.v1.Registry/Discover",
     "/quorate.v1.Znodes/Sync",
     "/quorate.v1.Session/Open",
@@ -49,6 +49,7 @@ const UPKEEP: [&str; 14] = [
     "/quorate.v1.Registry/Deregister",
     "/quorate.v1.Registry/SetMode",
     "/quorate.v1.Registry/Report",
+    "/quorate.v1.Registry/ConfirmReport",
     "/quorate.v1.Registry/ReportCheck",
 ];
 /// The number of calls that may be authenticated while the memory for calls is used up. One may be an admin's.

@@ -53,14 +53,13 @@ mod stale_streams;
 pub mod startup;
 pub mod znodes;
 
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
 
-use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
 use linkerd2_proxy_api::destination::destination_server::DestinationServer;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
-use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::Authenticator;
 use quorate_frontends::Backend;
@@ -69,7 +68,7 @@ use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::security::socket::Socket;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::service::Routes;
@@ -102,9 +101,9 @@ use crate::scaler::ScalerService;
 pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// Interval and timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// How often this member sends GOAWAY on its client connections while its data may be out of date, for
-/// example without a quorum. GOAWAY makes the clients reconnect, possibly to another member.
-const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
+/// How long a member that is already stale keeps a new connection before it sends GOAWAY, which makes the client
+/// reconnect, possibly to another member.
+const GOAWAY_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of streams per connection that the client may cancel (reset) before this member has
 /// accepted them. Such streams pile up while the member is stalled. Exceeding the limit closes the
 /// connection, which fails all its other calls.
@@ -183,44 +182,51 @@ pub async fn serve(
         ))
         .add_service(limited!(v1::cluster_server::ClusterServer, ClusterService { context, backend }))
         .add_service(health_service);
-    let mut server = server()
+    let service = tower::ServiceBuilder::new()
         .layer(counting)
         .layer(tower::layer::layer_fn(link_guard::Confined))
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(authorize)
-        .layer(decoding::LimitRequests::new(&coordinator));
-    // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
-    // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this
-    // loop shuts the server down and starts a new one on the same listener. Calls in flight on the old server
-    // still complete.
-    let incoming = Arc::new(Mutex::new(reject_plaintext(incoming).boxed()));
+        .layer(decoding::LimitRequests::new(&coordinator))
+        .service(routes.prepare());
+    // tonic sends GOAWAY only when a server shuts down, so each connection has a server of its own. Calls in flight
+    // still complete after a shutdown.
+    let mut incoming = reject_plaintext(incoming).boxed();
     let mut servers = JoinSet::new();
     loop {
-        let shared = incoming.clone();
-        let incoming = futures_util::stream::poll_fn(move |context| shared.lock().poll_next_unpin(context));
-        let (retire, retired) = oneshot::channel::<()>();
-        let (stopped, has_stopped) = oneshot::channel::<()>();
-        let shutdown = retired.map(move |_| drop(stopped));
-        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(incoming, shutdown));
-        until_clients_should_move(&coordinator).await;
-        drop(retire);
-        // The listener wakes only the task that polled it last. Wait until the old server has stopped polling
-        // it, so that new connections wake the next server.
-        let _ = has_stopped.await;
-        while let Some(finished) = servers.try_join_next() {
-            if let Ok(Err(error)) = finished {
-                tracing::error!(%error, "the gRPC server failed");
+        tokio::select! {
+            biased;
+            Some(finished) = servers.join_next() => {
+                if let Ok(Err(error)) = finished {
+                    tracing::error!(%error, "the gRPC server failed");
+                }
             }
+            Some(Ok(mut socket)) = incoming.next() => {
+                let shutdown = until_shutdown(coordinator.clone(), socket.watch_failover());
+                let connection = stream::iter([io::Result::Ok(socket)]).chain(stream::pending());
+                servers.spawn(server().serve_with_incoming_shutdown(service.clone(), connection, shutdown));
+            }
+            else => return,
         }
     }
 }
 
-/// Resolves when clients should reconnect to another member, because this one has become stale (its data may
-/// be out of date). If it is already stale, resolves after [`GOAWAY_PERIOD`] unless it has caught up by then.
-async fn until_clients_should_move(coordinator: &Coordinator) {
-    if timeout(GOAWAY_PERIOD, coordinator.availability().until_current()).await.is_ok() {
-        coordinator.availability().until_stale().await;
+/// Resolves when a connection has ended, or when its client should reconnect because this member is stale.
+///
+/// A client behind a load balancer may otherwise retry on the same connection forever. One that changes members by
+/// itself keeps its connection, because an outage of the whole cluster would cost it one handshake after another.
+async fn until_shutdown(coordinator: Coordinator, mut has_own_failover: watch::Receiver<bool>) {
+    let stale = async {
+        if timeout(GOAWAY_DELAY, coordinator.availability().until_current()).await.is_ok() {
+            coordinator.availability().until_stale().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = has_own_failover.changed() => {}
+        () = Box::pin(stale) => return,
     }
+    while has_own_failover.changed().await.is_ok() {}
 }
 
 /// Updates the gRPC health status of `services` whenever `readiness` changes.

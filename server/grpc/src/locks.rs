@@ -1,15 +1,20 @@
 //! The `Locks` service: locks with fencing tokens.
 
+use std::time::Duration;
+
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_locks::{IfDeleted, Wait};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{ServiceContext, acquire_error_to_status, to_status};
+use super::caller::{ServiceContext, acquire_error_to_status, caller_of, to_status};
 use super::large_responses::Streamed;
 use super::leases::{self, lease};
 use super::observe::observe;
+
+/// The ceiling of `ExtendRequest.wait_ms`.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The `Locks` service.
 #[derive(Debug)]
@@ -47,6 +52,11 @@ impl v1::locks_server::Locks for LocksService {
         &self,
         request: Request<v1::ExtendRequest>,
     ) -> Result<Response<v1::ExtendResponse>, Status> {
+        if let Some(wait_ms) = request.get_ref().wait_ms {
+            caller_of(&request).note_own_failover();
+            let wait = Duration::from_millis(wait_ms.into()).min(RECOVERY_WAIT_MAX);
+            self.context.coordinator.availability().wait_for_recovery(wait).await;
+        }
         let wire = request.get_ref().lease.as_ref();
         let extended = self
             .context

@@ -13,7 +13,7 @@ use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdent
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::policies::{Expected, PolicyParts};
 use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
-use quorate_discovery::reports::Report;
+use quorate_discovery::reports::{Accepted, Report, Ticket};
 use quorate_discovery::{Directory, Discovery};
 use quorate_locks::{CallerSession, Granted};
 use quorate_proto::convert::consistency_or_default;
@@ -290,21 +290,32 @@ impl v1::registry_server::Registry for RegistryService {
             );
             return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
-        let reports = message.reports.into_iter().map(|report| {
-            let health = report.health.map(health).transpose().map_err(to_status)?;
-            let health = health.map(|health| (health, report.reason));
-            Ok(Report { id: report.instance_id, health, load: report.load })
-        });
-        let reports = reports.collect::<Result<Vec<Report>, Status>>()?;
+        let reports = message.reports.into_iter().map(report_from_wire).collect::<Result<Vec<_>, _>>()?;
+        let repeats = message.repeats.map(ticket_from_wire).transpose()?;
         let discovery = &self.context.discovery;
         let known = discovery.directory().service(&service);
-        if reports.iter().any(|report| known.entry(&report.id).is_none()) {
-            // A report names an unknown instance, which may have just registered through another member.
-            // Catch up with the leader before treating it as unknown.
+        // An unknown instance may have just registered through another member, and a repeated report may have just
+        // been replaced through one. Catch up with the leader before deciding on either.
+        if repeats.is_some() || reports.iter().any(|report| known.entry(&report.id).is_none()) {
             discovery.directory().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         }
-        let unknown = discovery.reports().report(&service, reports, &identities).map_err(to_status)?;
-        Ok(Response::new(v1::ReportResponse { unknown }))
+        let Accepted { unknown, ticket } = discovery
+            .reports()
+            .report(&service, reports, repeats.as_ref(), &identities)
+            .map_err(to_status)?;
+        Ok(Response::new(v1::ReportResponse { unknown, ticket: ticket.map(ticket_to_wire) }))
+    }
+
+    async fn confirm_report(
+        &self,
+        request: Request<v1::ConfirmReportRequest>,
+    ) -> Result<Response<v1::ConfirmReportResponse>, Status> {
+        let message = request.into_inner();
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let ticket = message.ticket.ok_or_else(|| to_status(Error::bad_arguments("ticket: is missing")))?;
+        let ticket = ticket_from_wire(ticket)?;
+        let confirmed = self.context.discovery.reports().confirm(&service, &message.instance_id, &ticket);
+        Ok(Response::new(v1::ConfirmReportResponse { confirmed: confirmed.await.map_err(to_status)? }))
     }
 
     async fn report_check(
@@ -528,4 +539,23 @@ async fn renew(
             Err(error) => return Err(error),
         }
     }
+}
+
+fn report_from_wire(wire: v1::InstanceReport) -> Result<Report, Status> {
+    let health = wire.health.map(health).transpose().map_err(to_status)?;
+    Ok(Report { id: wire.instance_id, health: health.map(|health| (health, wire.reason)), load: wire.load })
+}
+
+fn ticket_from_wire(wire: v1::ReportTicket) -> Result<Ticket, Status> {
+    let replaces = wire.replaces.into_iter().map(report_from_wire).collect::<Result<_, _>>()?;
+    Ok(Ticket { process: wire.process, serial: wire.serial, replaces })
+}
+
+fn ticket_to_wire(Ticket { process, serial, replaces }: Ticket) -> v1::ReportTicket {
+    let to_wire = |Report { id, health, load }| {
+        let (health, reason) = health.unzip();
+        let health = health.map(|health| v1::Health::from(health).into());
+        v1::InstanceReport { instance_id: id, health, reason: reason.unwrap_or_default(), load }
+    };
+    v1::ReportTicket { process, serial, replaces: replaces.into_iter().map(to_wire).collect() }
 }

@@ -78,6 +78,9 @@ impl v1::session_server::Session for SessionService {
         let mut first = incoming.next().await?.ok_or_else(no_connect)?;
         let connect_request = first.head.connect.take().ok_or_else(no_connect)?;
         caller.is_upkeep = connect_request.resume.is_some();
+        if connect_request.with_claims {
+            caller.note_own_failover();
+        }
         let attached = async {
             let identities = self.context.log_in(known, &connect_request.credentials).await?;
             self.context.coordinator.authorizer().admit_connection(&caller, &identities)?;
@@ -160,6 +163,7 @@ impl v1::session_server::Session for SessionService {
             outbox: connection.outbox,
             notices,
             whole_values,
+            receiving: incoming.progress(),
             delivery: self.context.coordinator.metrics().delivery.clone(),
             responses: self.responses.clone(),
             _reader: TaskGuard::spawn("session reader", reader.run(first, incoming)),

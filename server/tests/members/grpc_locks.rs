@@ -59,7 +59,7 @@ async fn release(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
 }
 
 async fn extend(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
-    locks.clone().extend(v1::ExtendRequest { lease }).await.expect("the lock is held");
+    locks.clone().extend(v1::ExtendRequest { lease, wait_ms: None }).await.expect("the lock is held");
 }
 
 #[tokio::test]
@@ -305,8 +305,11 @@ async fn a_queued_lease_learns_of_its_grant_and_of_its_loss() {
     });
     assert!(lost.locks.is_empty() && !lost.registered);
     let bare = lease.clone().map(|lease| v1::Lease { path: String::new(), ..lease });
-    locks.extend(v1::ExtendRequest { lease: bare }).await.expect_err("the lease holds nothing");
-    let error = locks.extend(v1::ExtendRequest { lease }).await.expect_err("the lock is lost");
+    locks
+        .extend(v1::ExtendRequest { lease: bare, wait_ms: None })
+        .await
+        .expect_err("the lease holds nothing");
+    let error = locks.extend(v1::ExtendRequest { lease, wait_ms: None }).await.expect_err("the lock is lost");
     assert_eq!(error_from_status(&error).kind, ErrorKind::SessionExpired);
 }
 
@@ -355,7 +358,7 @@ async fn a_holder_that_an_operator_removed_gets_the_promised_errors_and_stays_ou
     let proclaim = v1::ProclaimRequest { lease: Some(lease.clone()), ..Default::default() };
     let proclaimed = ElectionsClient::new(connect(&member).await).proclaim(proclaim).await.map(drop);
     let lease = Some(v1::Lease { path: String::new(), ..lease });
-    let extended = locks.extend(v1::ExtendRequest { lease }).await.map(drop);
+    let extended = locks.extend(v1::ExtendRequest { lease, wait_ms: None }).await.map(drop);
     let retried = acquire(locks.clone(), call).await.map(drop);
     assert_eq!(
         [proclaimed, extended, retried]

@@ -222,6 +222,11 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
         row("Registry/Keep", PathRole, of_web!(RegisterRequest, instance: instance("b"), ttl_ms: 40_000_u32)),
         row("Registry/Heartbeat", Lease, message!(HeartbeatRequest, lease: lease.clone())),
         row("Registry/Report", PathRole, of_web!(ReportRequest, reports: [report])),
+        row(
+            "Registry/ConfirmReport",
+            Nothing,
+            of_web!(ConfirmReportRequest, ticket: v1::ReportTicket::default()),
+        ),
         row("Registry/ReportCheck", PathRole, of_web!(ReportCheckRequest, instance_id: "a")),
         row("Registry/GetFeatures", Nothing, message!(GetFeaturesRequest)),
         row("Registry/ReportDemand", PathRole, of_web!(ReportDemandRequest, caller: "a", waiting: 9_u32)),

@@ -27,8 +27,6 @@ type ClaimState struct {
 	Notice *sessionpb.Notice
 	// Period is the session's latest, and may have lapsed.
 	Period *Validity
-	// ResumedFrom changes with each new stream. It is the last time at which the previous one is known to have worked.
-	ResumedFrom time.Time
 	// Changed is closed when there is another Notice or Period.
 	Changed <-chan struct{}
 }
@@ -62,9 +60,7 @@ func (c *Claim) Release() { c.raiseIntent(sessionpb.Claim_INTENT_RELEASE) }
 func (c *Claim) State() ClaimState {
 	c.driver.mu.Lock()
 	defer c.driver.mu.Unlock()
-	return ClaimState{
-		Notice: c.entry.notice, Period: c.driver.period, ResumedFrom: c.driver.machine.resumedFrom, Changed: c.changed.Next(),
-	}
+	return ClaimState{Notice: c.entry.notice, Period: c.driver.period, Changed: c.changed.Next()}
 }
 
 // Acquire waits until the claim is held in a valid session. If it fails, it has released the claim. ErrLost means that

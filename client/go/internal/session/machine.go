@@ -42,8 +42,6 @@ type Machine struct {
 	stream     streamState
 	heartbeats heartbeats
 	claims     claimTable
-	// resumedFrom is the last time at which an earlier stream is known to have worked.
-	resumedFrom time.Time
 	// owesReceipt is set while the member waits to learn that its last frame has arrived.
 	owesReceipt bool
 
@@ -131,7 +129,6 @@ func (m *Machine) Connect(ttl time.Duration) *sessionpb.ClientFrame {
 // of the session's writes contradicts the client's. The session must then be ended.
 func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 	m.heartbeats.ttl = time.Duration(connected.TimeoutMs) * time.Millisecond
-	previous := m.heartbeats.acknowledgedAt
 	m.heartbeats.confirmOnStream(sent)
 	m.heartbeats.scheduleAfter(sent)
 	// A read-only stream opens no session, so the other fields mean nothing.
@@ -146,7 +143,6 @@ func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 	}
 	m.identity = &sessionpb.ResumeSession{SessionId: connected.SessionId, Password: connected.Password}
 	m.stream = attached
-	m.resumedFrom = previous
 	m.claims.resend()
 
 	// Attaching has fenced the old stream, so the later writes are as good as unsent.

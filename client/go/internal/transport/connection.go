@@ -109,8 +109,10 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, reply a
 	if waiting, ok := request.(interface{ GetWaitMs() uint32 }); ok {
 		delay += time.Duration(waiting.GetWaitMs()) * time.Millisecond
 	}
-	late := time.AfterFunc(delay, c.needsProbe.Notify)
-	defer late.Stop()
+	// A confirmation takes as long as the member delays the report.
+	if method != pb.Registry_ConfirmReport_FullMethodName {
+		defer time.AfterFunc(delay, c.needsProbe.Notify).Stop()
+	}
 	err = current.Invoke(ctx, method, request, reply, options...)
 	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
 		c.needsProbe.Notify()

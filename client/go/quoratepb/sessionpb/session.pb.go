@@ -938,7 +938,10 @@ type ServerFrame struct {
 	// The claims whose state has changed.
 	Notices []*Notice `protobuf:"bytes,4,rep,name=notices,proto3" json:"notices,omitempty"`
 	// Only with `whole_values`: respond with a `receipt`. The member limits the events that have none, for at most 5 s.
-	NeedsReceipt  bool `protobuf:"varint,5,opt,name=needs_receipt,json=needsReceipt,proto3" json:"needs_receipt,omitempty"`
+	NeedsReceipt bool `protobuf:"varint,5,opt,name=needs_receipt,json=needsReceipt,proto3" json:"needs_receipt,omitempty"`
+	// More of a large frame has arrived from the client. The member says so up to four times a second, so that the client
+	// can tell a slow link from a frozen member.
+	Receiving     bool `protobuf:"varint,6,opt,name=receiving,proto3" json:"receiving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1015,6 +1018,13 @@ func (x *ServerFrame) GetNotices() []*Notice {
 func (x *ServerFrame) GetNeedsReceipt() bool {
 	if x != nil {
 		return x.NeedsReceipt
+	}
+	return false
+}
+
+func (x *ServerFrame) GetReceiving() bool {
+	if x != nil {
+		return x.Receiving
 	}
 	return false
 }
@@ -1964,13 +1974,14 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\toperation\"\x0e\n" +
 	"\fCloseSession\"'\n" +
 	"\tHeartbeat\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\x8f\x02\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\xad\x02\n" +
 	"\vServerFrame\x125\n" +
 	"\tconnected\x18\x01 \x01(\v2\x15.quorate.v1.ConnectedH\x00R\tconnected\x123\n" +
 	"\arefused\x18\x02 \x01(\v2\x17.quorate.v1.ErrorDetailH\x00R\arefused\x125\n" +
 	"\bmessages\x18\x03 \x03(\v2\x19.quorate.v1.ServerMessageR\bmessages\x12,\n" +
 	"\anotices\x18\x04 \x03(\v2\x12.quorate.v1.NoticeR\anotices\x12#\n" +
-	"\rneeds_receipt\x18\x05 \x01(\bR\fneedsReceiptB\n" +
+	"\rneeds_receipt\x18\x05 \x01(\bR\fneedsReceipt\x12\x1c\n" +
+	"\treceiving\x18\x06 \x01(\bR\treceivingB\n" +
 	"\n" +
 	"\bgreeting\"\xb1\x02\n" +
 	"\tConnected\x12\x1d\n" +

@@ -4188,6 +4188,10 @@ pub struct ExtendRequest {
     /// The lease that Acquire or Campaign returned.
     #[prost(message, optional, tag = "1")]
     pub lease: ::core::option::Option<Lease>,
+    /// How long a stale member waits to recover before it fails the call; at most 10 s. If this is present, the client
+    /// changes members by itself, so the member sends no GOAWAY on this connection while it is stale.
+    #[prost(uint32, optional, tag = "2")]
+    pub wait_ms: ::core::option::Option<u32>,
 }
 /// The lease was extended.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5381,6 +5385,10 @@ pub struct ReportRequest {
     /// The reports; at most 1,000.
     #[prost(message, repeated, tag = "3")]
     pub reports: ::prost::alloc::vec::Vec<InstanceReport>,
+    /// When a single report is sent again because it was not confirmed, its latest ticket. The member then ignores a
+    /// value that another client has replaced since.
+    #[prost(message, optional, tag = "4")]
+    pub repeats: ::core::option::Option<ReportTicket>,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -5470,11 +5478,50 @@ pub struct InstanceReport {
     pub load: ::core::option::Option<u32>,
 }
 /// The reports were accepted.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     /// The number of reports for instances that are not registered.
     #[prost(uint32, tag = "1")]
     pub unknown: u32,
+    /// Present if the request had a single report, and the member has yet to write it.
+    #[prost(message, optional, tag = "2")]
+    pub ticket: ::core::option::Option<ReportTicket>,
+}
+/// Identifies a report that a member has accepted. Clients pass it back unchanged.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportTicket {
+    /// The member's process.
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    /// The report's number in that process.
+    #[prost(uint64, tag = "2")]
+    pub serial: u64,
+    /// The values that were reported earlier, and that the report may therefore replace.
+    #[prost(message, repeated, tag = "3")]
+    pub replaces: ::prost::alloc::vec::Vec<InstanceReport>,
+}
+/// Asks for the outcome of a report.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmReportRequest {
+    /// The namespace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The service name.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// The instance's id.
+    #[prost(string, tag = "3")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The ticket that Report returned.
+    #[prost(message, optional, tag = "4")]
+    pub ticket: ::core::option::Option<ReportTicket>,
+}
+/// The outcome of a report.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmReportResponse {
+    /// False if another member, or an earlier process of this one, accepted the report. Send it again with `repeats`.
+    #[prost(bool, tag = "1")]
+    pub confirmed: bool,
 }
 /// The traffic policy that clients apply when they call a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6058,6 +6105,19 @@ pub mod registry_client {
             };
             self.unary(AT, request).await
         }
+        ///Waits until the member that accepted a report has committed it, or has dropped it for a newer one. It writes
+        ///nothing. A report that is not confirmed is lost if its member stops.
+        pub async fn confirm_report(
+            &mut self,
+            request: impl IntoRequest<super::ConfirmReportRequest>,
+        ) -> Result<Response<super::ConfirmReportResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Registry",
+                method: "ConfirmReport",
+                path: "/quorate.v1.Registry/ConfirmReport",
+            };
+            self.unary(AT, request).await
+        }
         ///Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
         ///health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
         ///does not exist: register again.
@@ -6199,6 +6259,12 @@ pub mod registry_server {
             &self,
             request: Request<super::ReportRequest>,
         ) -> Result<Response<super::ReportResponse>, Status>;
+        ///Waits until the member that accepted a report has committed it, or has dropped it for a newer one. It writes
+        ///nothing. A report that is not confirmed is lost if its member stops.
+        async fn confirm_report(
+            &self,
+            request: Request<super::ConfirmReportRequest>,
+        ) -> Result<Response<super::ConfirmReportResponse>, Status>;
         ///Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
         ///health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
         ///does not exist: register again.
@@ -6313,6 +6379,16 @@ pub mod registry_server {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(
                                 service.report(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Registry/ConfirmReport" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .confirm_report(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
                             )
                         }))
                     }
@@ -7873,6 +7949,10 @@ pub struct ServerFrame {
     /// Only with `whole_values`: respond with a `receipt`. The member limits the events that have none, for at most 5 s.
     #[prost(bool, tag = "5")]
     pub needs_receipt: bool,
+    /// More of a large frame has arrived from the client. The member says so up to four times a second, so that the client
+    /// can tell a slow link from a frozen member.
+    #[prost(bool, tag = "6")]
+    pub receiving: bool,
     /// The handshake result. Set in the first frame of a stream, and in no other.
     #[prost(oneof = "server_frame::Greeting", tags = "1, 2")]
     pub greeting: ::core::option::Option<server_frame::Greeting>,

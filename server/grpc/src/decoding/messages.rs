@@ -17,7 +17,8 @@ use http_body::Body as _;
 use quorate_coordination::client_memory::{Charge, LARGE_MESSAGE_BYTES};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::threads::long_work;
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -28,6 +29,8 @@ use crate::large_responses::PREFIX_BYTES;
 
 /// A call fails if an incomplete message makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time between two reports that more of an incomplete message has arrived.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An uncompressed gRPC message, with a guard that counts its memory against the client's memory budget.
 pub(super) struct Message {
@@ -90,6 +93,10 @@ pub(super) struct Messages {
     /// A handle to the client's memory budget, used to reserve memory for each message. The handle itself
     /// reserves nothing.
     client: Charge,
+    /// Notified at intervals while a message is arriving slowly.
+    progress: Option<Arc<Notify>>,
+    /// When the current message was first found incomplete, or its progress was last reported.
+    progress_at: Option<Instant>,
 }
 
 impl Messages {
@@ -99,7 +106,20 @@ impl Messages {
         limits: Arc<RequestLimits>,
         client: Charge,
     ) -> Messages {
-        Messages { body, unread: Bytes::new(), compression, limits, client }
+        Messages {
+            body,
+            unread: Bytes::new(),
+            compression,
+            limits,
+            client,
+            progress: None,
+            progress_at: None,
+        }
+    }
+
+    /// Returns a signal that is notified at intervals while a message is arriving slowly.
+    pub fn progress(&mut self) -> Arc<Notify> {
+        self.progress.get_or_insert_default().clone()
     }
 
     /// Prepends `unread` to the body's data. These are bytes that the caller had already read from the body
@@ -127,6 +147,7 @@ impl Messages {
 
     /// Waits for the start of the next message. Returns `None` when the client has closed its side.
     pub async fn next_prefix(&mut self) -> Result<Option<Prefix>, Status> {
+        self.progress_at = None;
         if !self.fill().await? {
             return Ok(None);
         }
@@ -197,8 +218,15 @@ impl Messages {
                 );
                 to_status(Error::new(ErrorKind::Unavailable, detail))
             };
+            let progress_at = *self.progress_at.get_or_insert_with(Instant::now);
             if !timeout(STALL_TIMEOUT, self.fill()).await.map_err(|_| stalled())?? {
                 return Err(Status::internal("the request stream ended in the middle of a message"));
+            }
+            if let Some(progress) = &self.progress
+                && progress_at.elapsed() >= PROGRESS_INTERVAL
+            {
+                progress.notify_one();
+                self.progress_at = None;
             }
         }
         Ok(if limit < self.unread.len() {

@@ -14,6 +14,7 @@ use prost::Message as _;
 use quorate_coordination::client_memory::Charge;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_proto::v1;
+use tokio::sync::Notify;
 use tonic::Status;
 
 use super::RequestLimits;
@@ -95,6 +96,11 @@ impl SessionFrames {
                 "cannot open the session: the server's request-limit layer is missing; this is a bug",
             )
         })
+    }
+
+    /// Returns a signal that is notified at intervals while a frame is arriving slowly.
+    pub fn progress(&mut self) -> Arc<Notify> {
+        self.messages.progress()
     }
 
     /// Returns the next frame, or `None` when the client has closed its side.

@@ -1,6 +1,7 @@
 //! Batches a session's replies, events and notices into frames.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
@@ -17,6 +18,7 @@ use quorate_locks::claims::Notices;
 use quorate_proto::convert::{reply_to_read, reply_to_write};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
+use tokio::sync::Notify;
 
 use super::claims::notice_to_wire;
 use super::whole_values::{WholeValues, lacks_value};
@@ -37,6 +39,8 @@ pub(super) struct Writer {
     pub outbox: OutboxReader,
     pub notices: Option<Notices<Registrations>>,
     pub whole_values: Option<WholeValues>,
+    /// Notified while a large frame of the client is arriving.
+    pub receiving: Arc<Notify>,
     pub delivery: Histogram,
     pub responses: ResponseCounters,
     pub _reader: TaskGuard,
@@ -80,6 +84,9 @@ impl Writer {
                 None => return Ok(None),
             },
             Some(()) = OptionFuture::from(self.notices.as_ref().map(Notices::ready)) => Batch::default(),
+            () = self.receiving.notified() => {
+                return Ok(Some(Reply::Message(v1::ServerFrame { receiving: true, ..Default::default() })));
+            }
         };
         let _timer = self.delivery.start_timer();
         batch.messages.iter().for_each(|outgoing| self.responses.record(outgoing));
@@ -88,6 +95,7 @@ impl Writer {
             messages: Vec::with_capacity(batch.messages.len()),
             notices: self.notices.iter().flat_map(Notices::take).map(notice_to_wire).collect(),
             needs_receipt: self.whole_values.as_mut().is_some_and(|values| values.window.request_receipt()),
+            receiving: false,
         };
         Ok(Some(frame_of(batch, frame, self.outbox.backlog())))
     }

@@ -33,9 +33,18 @@ pub struct Caller {
     pub admission: Option<Arc<Admission>>,
     /// Whether the request only keeps, moves or ends what the client already holds. A full budget does not reject it.
     pub is_upkeep: bool,
+    /// The sender for [`Socket::watch_failover`].
+    pub own_failover: Option<watch::Sender<bool>>,
 }
 
 impl Caller {
+    /// Records that the client changes members by itself, so that it need not be told to reconnect.
+    pub fn note_own_failover(&self) {
+        if let Some(own_failover) = &self.own_failover {
+            own_failover.send_if_modified(|is_own| !std::mem::replace(is_own, true));
+        }
+    }
+
     /// Returns who is charged for the connection and its requests: its address, until a login shows more.
     pub fn payer(&self) -> Option<Payer> {
         let admitted = self.admission.as_ref().and_then(|admission| admission.payer());
@@ -126,6 +135,12 @@ impl Socket {
             Some(permit) => permit.supervise(context, outcome, bytes_read),
             None => outcome,
         }
+    }
+
+    /// Returns a channel that reports [`Caller::note_own_failover`], and closes once the connection and its requests
+    /// have ended.
+    pub fn watch_failover(&mut self) -> watch::Receiver<bool> {
+        self.caller.own_failover.get_or_insert_default().subscribe()
     }
 
     /// Returns the remote end's address and identities.

@@ -15,13 +15,15 @@ import quorate.client.v1.Claim;
 import quorate.client.v1.Instance;
 import quorate.client.v1.InstanceReport;
 import quorate.client.v1.Notice;
+import quorate.client.v1.ReportResponse;
 
 /** Keeps the instance of a {@link Registration} registered, with one claim after another. It runs on the loop. */
 final class Registrar {
   private static final AtomicLong LAST_GENERATION = new AtomicLong();
 
   final Signal drained = new Signal();
-  final RepeatedReport reports;
+  private final PendingReport health;
+  private final PendingReport load;
   private final Session session;
   private final Task task;
   private final ServiceName name;
@@ -43,7 +45,8 @@ final class Registrar {
     this.task = task;
     this.name = name;
     this.shards = shards;
-    reports = new RepeatedReport(session.calls, name);
+    health = new PendingReport(session.calls, name, () -> !remaining().isZero());
+    load = new PendingReport(session.calls, name, () -> !remaining().isZero());
     this.instance = instance.toBuilder();
     if (instance.getGeneration() == 0) {
       this.instance.setGeneration(LAST_GENERATION.updateAndGet(last -> Math.max(last + 1, System.currentTimeMillis())));
@@ -81,9 +84,13 @@ final class Registrar {
     checkDrained();
   }
 
+  PendingReport pendingOf(InstanceReport report) {
+    return report.hasHealth() ? health : load;
+  }
+
   /** Keeps a report for the next claim, in case the cluster has forgotten the instance by then. */
-  void onReported(InstanceReport report, long mark) {
-    reports.onReported(report, mark);
+  void onReported(InstanceReport report, ReportResponse response, long mark) {
+    pendingOf(report).onReported(report, response, mark);
     if (report.hasHealth()) {
       instance.setHealth(report.getHealth()).setReason(report.getReason());
     }
@@ -122,7 +129,6 @@ final class Registrar {
     private final Instance claimed = instance.build();
     private final Notice previous = latest;
     private boolean isReleasing;
-    private long resumedFrom = session.resumedFrom();
 
     @Override
     protected Claim.Builder subject() {
@@ -162,11 +168,8 @@ final class Registrar {
       latest = notice;
       isRegistered = !notice.getDeregistered();
       shards.update(notice, () -> session.claims.update(this));
-      // The id may belong to a successor unless the notice says that the instance is registered.
-      if (resumedFrom != session.resumedFrom() && isRegistered && !isFirst) {
-        reports.onResumed(session.since(session.resumedFrom()));
-      }
-      resumedFrom = session.resumedFrom();
+      health.resume();
+      load.resume();
       task.succeeded();
       // Advice on the instance's settings is not a fault, and each notice repeats it.
       boolean isAdvice = warning != null && warning.kind() == Kind.BAD_ARGUMENTS;

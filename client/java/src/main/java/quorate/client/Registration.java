@@ -200,15 +200,16 @@ public final class Registration implements AutoCloseable {
     return Shard.of(key, shards.count);
   }
 
-  private void report(InstanceReport.Builder report) {
+  private void report(InstanceReport.Builder values) {
     checkRegistered();
+    InstanceReport report = values.setInstanceId(id).build();
     var request = ReportRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
-    request.addReports(report.setInstanceId(id));
-    long mark = registrar.reports.mark();
-    if (calls.idempotent(RegistryGrpc.getReportMethod(), request.build()).getUnknown() > 0) {
+    long mark = registrar.pendingOf(report).mark();
+    var response = calls.idempotent(RegistryGrpc.getReportMethod(), request.addReports(report).build());
+    if (response.getUnknown() > 0) {
       throw notRegistered();
     }
-    calls.loop.execute(() -> registrar.onReported(report.build(), mark));
+    calls.loop.execute(() -> registrar.onReported(report, response, mark));
   }
 
   /** The id may belong to a successor by now. */

@@ -114,15 +114,6 @@ public final class Session {
     return Duration.ofNanos(state.remaining(now()));
   }
 
-  /** Returns the last time at which the previous stream is known to have worked. It changes with each new stream. */
-  public long resumedFrom() {
-    return state.resumedFrom();
-  }
-
-  public Duration since(long time) {
-    return Duration.ofNanos(now() - time);
-  }
-
   /** Returns why the client has no working session. */
   public Optional<QuorateException> fault() {
     return Optional.ofNullable(connection.fault()).or(() -> Optional.ofNullable(readOnly));

@@ -58,10 +58,6 @@ final class SessionState {
   private long heartbeatSentAt = NEVER;
   /** When the successor of the last acknowledged heartbeat is, or was, due. */
   private long heartbeatDueAt;
-  /** When the last acknowledged heartbeat was sent, on any stream. */
-  private long acknowledgedAt;
-  /** The value of {@link #acknowledgedAt} when the current stream was attached. */
-  private long resumedFrom;
   private boolean wasPrompt;
   /** When the stream began, or last delivered a reply. Events do not count: they arrive even if requests are lost. */
   private long respondedAt;
@@ -104,10 +100,6 @@ final class SessionState {
 
   long remaining(long now) {
     return Math.max(0, validUntil - now);
-  }
-
-  long resumedFrom() {
-    return resumedFrom;
   }
 
   boolean isServing() {
@@ -294,7 +286,6 @@ final class SessionState {
 
   private void attach(Connected connected) {
     phase = Phase.ATTACHED;
-    resumedFrom = acknowledgedAt;
     var session = Lease.newBuilder().setSessionId(connected.getSessionId()).setPassword(connected.getPassword());
     lease = session.setTtlMs(connected.getTimeoutMs()).build();
     pipeline.onResumed(connected.getLastAppliedWrite());
@@ -321,7 +312,6 @@ final class SessionState {
       return;
     }
     heartbeatSentAt = NEVER;
-    acknowledgedAt = sentAt;
     long interval = heartbeatInterval();
     // All clients round alike, so that their heartbeats share quorum rounds.
     heartbeatDueAt = sentAt + interval - (sentAt + interval) % (interval / SLOTS_PER_INTERVAL);
