@@ -81,6 +81,7 @@ impl Frontends {
             logins: Logins::new(platform.environment.clone()),
             may_write: config.console.as_ref().is_some_and(|console| console.may_write),
             samples: Samples::default(),
+            polls: console::activity::Polls::default(),
             cluster_name: config.replica.cluster_name.as_str().into(),
         };
         let clients = ListenerHandoff::open(listeners.clients);

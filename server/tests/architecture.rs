@@ -146,7 +146,7 @@ fn frontends_use_only_their_parts_of_the_coordinator() {
             "frontends" => "authorizer reads view",
             "grpc" | "consul" => "authorizer availability reads sessions view writes",
             "zookeeper" => "authorizer availability reads sessions view",
-            "console" => "authorizer reads view writes",
+            "console" => "authorizer availability reads view writes",
             "dns" => "availability view",
             "http" => "availability",
             _ => "",

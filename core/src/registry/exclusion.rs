@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::routes::Route;
 use super::state::InstanceState;
 
 /// A step of the selection rule.
@@ -18,6 +19,8 @@ pub enum Exclusion {
     Staleness,
     /// The split leaves out its release.
     Split,
+    /// The split leaves out its release, but a route sends it the requests that match.
+    Routes,
 }
 
 /// How one instance fares in the steps of the rule.
@@ -31,6 +34,13 @@ pub struct Candidate {
     pub is_stale: bool,
     /// Whether the policy gives its release a weight, or has no split.
     pub is_in_split: bool,
+    /// Whether a route gives its release a weight.
+    pub is_routed: bool,
+}
+
+/// Returns whether one of `routes` gives `release` a weight.
+pub fn is_routed(routes: &[Route], release: &str) -> bool {
+    routes.iter().flat_map(|route| &route.split).any(|part| part.weight > 0 && part.version == release)
 }
 
 impl Exclusion {
@@ -46,7 +56,7 @@ impl Exclusion {
             } else if instance.is_stale && !uses_stale {
                 Exclusion::Staleness
             } else if !instance.is_in_split && follows_split {
-                Exclusion::Split
+                if instance.is_routed { Exclusion::Routes } else { Exclusion::Split }
             } else {
                 Exclusion::Nearness
             }
@@ -63,6 +73,9 @@ impl Exclusion {
             }
             Exclusion::Staleness => "no traffic (staleness): it is only the last resort".into(),
             Exclusion::Split => "no traffic (split): its release has no weight".into(),
+            Exclusion::Routes => {
+                "only requests that match a route: its release has no weight in the split".into()
+            }
         }
     }
 }

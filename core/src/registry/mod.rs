@@ -56,6 +56,7 @@ mod parsed;
 pub mod plain_writes;
 pub mod plan;
 pub mod policy;
+pub mod policy_edit;
 pub mod probe;
 pub mod registration;
 pub mod routes;

@@ -9,17 +9,19 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The URL path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 29] = [
+const ASSETS: [(&str, &str, &str); 31] = [
     ("/", HTML, include_str!("assets/index.html")),
     ("/console.css", CSS, include_str!("assets/console.css")),
     ("/console.js", SCRIPT, include_str!("assets/console.js")),
     ("/common.js", SCRIPT, include_str!("assets/common.js")),
+    ("/view.js", SCRIPT, include_str!("assets/view.js")),
+    ("/live.js", SCRIPT, include_str!("assets/live.js")),
+    ("/dialog.js", SCRIPT, include_str!("assets/dialog.js")),
     ("/account.js", SCRIPT, include_str!("assets/account.js")),
     ("/cluster.js", SCRIPT, include_str!("assets/cluster.js")),
     ("/charts.js", SCRIPT, include_str!("assets/charts.js")),
     ("/tree.js", SCRIPT, include_str!("assets/tree.js")),
     ("/treeview.js", SCRIPT, include_str!("assets/treeview.js")),
-    ("/treerow.js", SCRIPT, include_str!("assets/treerow.js")),
     ("/outline.js", SCRIPT, include_str!("assets/outline.js")),
     ("/branch.js", SCRIPT, include_str!("assets/branch.js")),
     ("/previews.js", SCRIPT, include_str!("assets/previews.js")),

@@ -4,13 +4,15 @@
 use axum::Json;
 use axum::body::Bytes;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::Child;
 use quorate_core::registry::configuration::{self, ROOT};
-use quorate_core::tree::znode::CreateMode;
+use quorate_core::tree::znode::{CreateMode, Stat};
 use serde::{Deserialize, Serialize};
 
-use crate::request::{JsonResult, Principal, WriteJson};
+use crate::request::{JsonResult, Principal, WriteJson, conflict};
+use crate::writes::unchanged;
 
 /// The maximum number of values in one response.
 const PAGE_SIZE: u32 = 500;
@@ -41,9 +43,11 @@ pub struct SettingQuery {
     name: String,
 }
 
-/// The revisions of a value, newest first.
+/// A value, and its revisions, newest first.
 #[derive(Debug, Serialize)]
 pub struct RevisionsJson {
+    /// The value itself. The history lacks it if its node was written directly.
+    current: RevisionJson,
     revisions: Vec<RevisionJson>,
 }
 
@@ -57,19 +61,28 @@ struct RevisionJson {
     text: Option<String>,
 }
 
-/// The query of `PUT /api/setting`: a value's name and its expected revision, which is 0 for a new value.
+impl RevisionJson {
+    fn new(revision: u32, data: Option<Bytes>, stat: Stat) -> RevisionJson {
+        let data = data.unwrap_or_default();
+        let (zxid, time_ms) = (stat.mzxid.0, stat.mtime.0);
+        RevisionJson { revision, zxid, time_ms, bytes: data.len(), text: String::from_utf8(data.into()).ok() }
+    }
+}
+
+/// The query of `PUT /api/setting`: a value's name and the zxid that last changed it, which is 0 for a new value.
 #[derive(Debug, Deserialize)]
 pub struct PutQuery {
     name: String,
-    revision: u32,
+    seen: u64,
 }
 
-/// The query of `POST /api/rollback`: a value's name, its expected revision, and the revision to restore.
+/// The query of `POST /api/rollback`: a value's name, the revision to restore, and the zxids of both.
 #[derive(Debug, Deserialize)]
 pub struct RollbackQuery {
     name: String,
-    revision: u32,
+    seen: u64,
     to: u32,
+    to_seen: u64,
 }
 
 /// Returns one page of configuration values.
@@ -86,56 +99,49 @@ pub async fn settings(principal: Principal, query: SettingsQuery) -> JsonResult<
     Ok(Json(SettingsJson { settings: settings.collect(), more }))
 }
 
-/// Returns the retained revisions of a value.
+/// Returns a value and its retained revisions.
 pub async fn setting(principal: Principal, SettingQuery { name }: SettingQuery) -> JsonResult<RevisionsJson> {
-    let (revisions, _) = list_or_empty(&principal, &configuration::path(&name)?, None, 0, true).await?;
-    if revisions.is_empty() {
-        return Err(Error::new(ErrorKind::NoNode, format!("no such configuration value: {name}")).into());
-    }
+    let path = configuration::path(&name)?;
+    let (data, stat) = principal.get(&path).await?;
+    let (revisions, _) = list_or_empty(&principal, &path, None, 0, true).await?;
     let revisions = revisions.into_iter().rev().filter_map(|child| {
-        let (stat, data) = (child.stat?, child.data.unwrap_or_default());
-        Some(RevisionJson {
-            revision: configuration::parse_revision(&child.name)?,
-            zxid: stat.czxid.0,
-            time_ms: stat.ctime.0,
-            bytes: data.len(),
-            text: String::from_utf8(data.into()).ok(),
-        })
+        Some(RevisionJson::new(configuration::parse_revision(&child.name)?, child.data, child.stat?))
     });
-    Ok(Json(RevisionsJson { revisions: revisions.collect() }))
+    let current = RevisionJson::new(configuration::revision_of(stat.version), data, stat);
+    Ok(Json(RevisionsJson { current, revisions: revisions.collect() }))
 }
 
-/// Sets a value if it is still at the expected revision.
+/// Sets a value if it is still the one that the user saw.
 pub async fn put(
     principal: Principal,
-    PutQuery { name, revision }: PutQuery,
+    PutQuery { name, seen }: PutQuery,
     value: Bytes,
 ) -> JsonResult<WriteJson> {
-    publish(&principal, &name, revision, value).await
+    publish(&principal, &name, Zxid(seen), value).await
 }
 
 /// Rolls a value back by writing an earlier revision's content as a new revision.
-pub async fn roll_back(
-    principal: Principal,
-    RollbackQuery { name, revision, to }: RollbackQuery,
-) -> JsonResult<WriteJson> {
-    let path = configuration::revision_path(&name, to)?;
-    let (data, _) = principal.get(&path).await?;
-    publish(&principal, &name, revision, data.unwrap_or_default()).await
+pub async fn roll_back(principal: Principal, query: RollbackQuery) -> JsonResult<WriteJson> {
+    let (data, stat) = principal.get(&configuration::revision_path(&query.name, query.to)?).await?;
+    if stat.mzxid.0 != query.to_seen {
+        return Err(conflict(&format!("revision {}", query.to)).into());
+    }
+    publish(&principal, &query.name, Zxid(query.seen), data.unwrap_or_default()).await
 }
 
-async fn publish(principal: &Principal, name: &str, expected: u32, value: Bytes) -> JsonResult<WriteJson> {
+async fn publish(principal: &Principal, name: &str, seen: Zxid, value: Bytes) -> JsonResult<WriteJson> {
     let path = configuration::path(name)?;
-    let revisions = match expected {
-        0 => {
-            let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
-            principal.coordinator().writes().create_missing_nodes(parents, &principal.identities).await?;
-            Vec::new()
-        }
-        _ => list_or_empty(principal, &path, None, 0, false).await?.0,
-    };
+    if seen == Zxid(0) {
+        let (_, operations) = configuration::put(name, value, None, [])?;
+        let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
+        principal.coordinator().writes().create_missing_nodes(parents, &principal.identities).await?;
+        return principal.write(Operation::Multi(operations)).await;
+    }
+    let version = principal.get(&path).await?.1.version;
+    let (revisions, _) = list_or_empty(principal, &path, None, 0, false).await?;
     let revisions = revisions.iter().map(|child| child.name.as_str());
-    let (_, operations) = configuration::put(name, value, configuration::version_of(expected), revisions)?;
+    let (_, mut operations) = configuration::put(name, value, Some(version), revisions)?;
+    operations.insert(0, unchanged(&path, seen));
     principal.write(Operation::Multi(operations)).await
 }
 

@@ -6,7 +6,7 @@ use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::tree::path::validate;
 use quorate_core::watches::change::{Change, ChangeKind, Value};
-use quorate_frontends::history::{Query, read};
+use quorate_frontends::history::{Query, read_since};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal};
@@ -20,12 +20,17 @@ pub struct HistoryQuery {
     exclude_descendants: bool,
     /// The cursor from the previous response. Only earlier changes are listed.
     before: Option<String>,
+    /// The `zxid` of an earlier response. Only later changes are listed, so that a poll does not scan the whole log.
+    #[serde(default)]
+    since: u64,
 }
 
 /// One page of changes, newest first.
 #[derive(Debug, Serialize)]
 pub struct HistoryJson {
     changes: Vec<ChangeJson>,
+    /// The last transaction that this member had applied before the scan.
+    zxid: u64,
     /// The cursor for the next page, or `None` on the last page.
     before: Option<String>,
 }
@@ -35,7 +40,8 @@ struct ChangeJson {
     path: String,
     kind: &'static str,
     zxid: u64,
-    time_ms: i64,
+    /// `None` for a deletion, whose time the change log does not record.
+    time_ms: Option<i64>,
     version: i32,
     bytes: i32,
     /// The node's data after the change, if the change log retains it and it is valid UTF-8.
@@ -58,7 +64,7 @@ impl From<Change> for ChangeJson {
                 ChangeKind::DataChanged => "changed",
             },
             zxid: change.position.zxid.0,
-            time_ms: change.stat.mtime.0,
+            time_ms: (change.kind != ChangeKind::Deleted).then_some(change.stat.mtime.0),
             version: change.stat.version,
             bytes: change.stat.data_length,
             text,
@@ -70,9 +76,12 @@ impl From<Change> for ChangeJson {
 pub async fn history(principal: Principal, query: HistoryQuery) -> JsonResult<HistoryJson> {
     validate(&query.path)?;
     let before = query.before.as_deref().map(parse).transpose()?;
+    let since = Zxid(query.since);
+    let zxid = principal.coordinator().view().last_zxid().0;
     let query = Query { path: &query.path, is_recursive: !query.exclude_descendants, before };
-    let page = read(principal.coordinator(), &principal.identities, query).await;
+    let page = read_since(principal.coordinator(), &principal.identities, query, since).await;
     Ok(Json(HistoryJson {
+        zxid,
         changes: page.changes.into_iter().map(ChangeJson::from).collect(),
         before: page.next.map(|position| format!("{}.{}", position.zxid, position.ordinal)),
     }))

@@ -1,7 +1,6 @@
 //! The web console: a single-page application and the JSON API that it calls.
 //!
 //! - [`guard`]: host, write and cross-site checks for every request, and security headers;
-//! - [`live`]: streams a route's response as server-sent events;
 //! - [`assets`]: the embedded HTML, CSS and JavaScript;
 //! - [`request`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
@@ -12,6 +11,9 @@
 //! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
 //! authorize every read and write. Values are sent as JSON or plain text, and the page inserts them as text,
 //! never as HTML.
+//!
+//! The page polls what it shows. A response that a dialog shows has a field `seen`, which the write sends back, and
+//! which is derived from zxids. The write fails if it no longer holds.
 
 pub mod activity;
 pub mod assets;
@@ -20,7 +22,6 @@ pub mod configuration;
 pub mod decoded;
 pub mod guard;
 pub mod history;
-pub mod live;
 pub mod locks;
 pub mod logins;
 pub mod request;
@@ -50,9 +51,10 @@ use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::{Caller, Socket};
 
+use self::activity::Polls;
 use self::guard::Guard;
 use self::logins::Logins;
-use self::request::ApiRequest;
+use self::request::{ApiRequest, NoQuery};
 use self::samples::Samples;
 
 /// The maximum size of a request body, in bytes. It is large because a subtree import sends the whole file in
@@ -75,6 +77,8 @@ pub struct ConsoleFrontend {
     pub may_write: bool,
     /// Recent throughput and latency samples for the charts.
     pub samples: Samples,
+    /// What the polls of all open pages share.
+    pub polls: Polls,
 }
 
 /// The components that become available once the member has joined its cluster.
@@ -95,7 +99,6 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFro
     let router = Router::new()
         .fallback(route)
         .with_state(frontend)
-        .layer(middleware::from_fn(live::live))
         .layer(middleware::from_fn_with_state(guard, guard::guard));
     let caller = |socket: &Socket| socket.caller().clone();
     tokio::select! {
@@ -127,7 +130,10 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
     let path = call.head.uri.path().to_owned();
     let response = match (method.as_str(), path.as_str()) {
         ("GET", "/api/me") => call.handle(logins::me),
-        ("POST", logins::ROUTE) => call.handle_with_body(logins::log_in),
+        ("POST", logins::ROUTE) => {
+            let headers = call.head.headers.clone();
+            call.handle_with_body(|principal, _: NoQuery, body| logins::log_in(principal, headers, body))
+        }
         ("DELETE", logins::ROUTE) => {
             return logins::log_out(&call.frontend, &call.head.headers).into_response();
         }
@@ -139,6 +145,7 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
         ("GET", "/api/children") => call.handle(tree::children),
         ("GET", "/api/node") => call.handle(tree::node),
         ("POST", "/api/node") => call.handle_with_body(writes::create),
+        ("GET", "/api/deletion") => call.handle(writes::preview_deletion),
         ("DELETE", "/api/node") => call.handle(writes::delete),
         ("GET", "/api/value") => call.handle(tree::value),
         ("PUT", "/api/value") => call.handle_with_body(writes::set),

@@ -11,7 +11,9 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use parking_lot::Mutex;
+use quorate_coordination::serving::Serving;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::environment::Environment;
 use serde::Serialize;
@@ -27,6 +29,8 @@ const COOKIE: &str = "quorate-console";
 const LOGINS_MAX: usize = 1000;
 /// A login expires after being unused for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// Pages say that they are not current if the member's data may be older than this.
+const DATA_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The active logins on this member, by cookie key.
 #[derive(Clone, Debug)]
@@ -47,16 +51,15 @@ impl Logins {
         Logins { environment, by_key: Arc::default() }
     }
 
-    /// Returns the identities of the login in the request's cookie, if any, and resets its idle timeout.
-    pub fn of(&self, headers: &HeaderMap) -> Vec<Identity> {
-        let now = Instant::now();
+    /// Returns the identities of the login in the request's cookie, and resets its idle timeout. Returns `None`
+    /// without a cookie, and `Some(None)` if the login has ended.
+    pub fn of(&self, headers: &HeaderMap) -> Option<Option<Vec<Identity>>> {
         let mut by_key = self.by_key.lock();
-        let login = key_in(headers).and_then(|key| by_key.get_mut(key));
-        let Some(login) = login.filter(|login| now.duration_since(login.used) < IDLE_TIMEOUT) else {
-            return Vec::new();
-        };
-        login.used = now;
-        login.identities.clone()
+        let login = by_key.get_mut(key_in(headers)?).filter(|login| login.used.elapsed() < IDLE_TIMEOUT);
+        Some(login.map(|login| {
+            login.used = Instant::now();
+            login.identities.clone()
+        }))
     }
 
     fn add(&self, identities: Vec<Identity>) -> String {
@@ -81,11 +84,19 @@ impl Logins {
     }
 }
 
+/// Returns the cookie's name. It has the port, because a browser shares cookies among all ports of a host.
+fn cookie_name(headers: &HeaderMap) -> String {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let port = host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    port.map_or(COOKIE.into(), |port| format!("{COOKIE}-{port}"))
+}
+
 fn key_in(headers: &HeaderMap) -> Option<&str> {
+    let name = cookie_name(headers);
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     cookies
         .flat_map(|cookies| cookies.split("; "))
-        .find_map(|cookie| cookie.strip_prefix(COOKIE)?.strip_prefix('='))
+        .find_map(|cookie| cookie.strip_prefix(&name)?.strip_prefix('='))
 }
 
 /// The response of `GET /api/me`: the caller's identities and the features available to it.
@@ -99,11 +110,32 @@ pub struct MeJson {
     may_log_in: bool,
     /// The cluster's name, for the page's header.
     cluster_name: String,
+    is_logged_in: bool,
+    /// Why the login in the request's cookie has ended.
+    login_ended: Option<String>,
+    is_reader: bool,
+    is_operator: bool,
+    /// Why this member's data may be out of date.
+    stale: Option<String>,
 }
 
 /// Returns the caller's identities and whether it may write and log in.
 pub async fn me(principal: Principal, _: NoQuery) -> JsonResult<MeJson> {
+    let availability = principal.coordinator().availability();
+    let stale = match availability.serving() {
+        Serving::Stale(reason) => Some(reason.to_string()),
+        Serving::Current => availability
+            .data_age()
+            .filter(|age| *age > DATA_AGE_MAX)
+            .map(|age| format!("no quorum has confirmed the member's data for {} s", age.as_secs())),
+    };
+    let acts_as = |role| principal.coordinator().authorizer().acts_as(role, &principal.identities);
     Ok(Json(MeJson {
+        is_logged_in: principal.login == Some(Ok(())),
+        login_ended: principal.login.clone().and_then(Result::err),
+        is_reader: acts_as(Role::Reader),
+        is_operator: acts_as(Role::Operator),
+        stale,
         names: principal.names(),
         may_write: principal.frontend.may_write,
         may_log_in: principal.is_secure,
@@ -118,20 +150,24 @@ type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 /// `name:password`.
 ///
 /// A `name:password` whose name is not a user's is a ZooKeeper `digest` credential, which is never verified.
-pub async fn log_in(principal: Principal, _: NoQuery, credential: Bytes) -> Result<CookieResponse, ApiError> {
+pub async fn log_in(
+    principal: Principal,
+    headers: HeaderMap,
+    credential: Bytes,
+) -> Result<CookieResponse, ApiError> {
     if !principal.is_secure {
         let message =
             "password login requires HTTPS or a connection from localhost; see docs/operate/console.md";
         return Err(Error::new(ErrorKind::AuthFailed, message).into());
     }
     let key = principal.frontend.logins.add(principal.authenticate(&credential).await?);
-    Ok(set_cookie(&format!("{COOKIE}={key}")))
+    Ok(set_cookie(&format!("{}={key}", cookie_name(&headers))))
 }
 
 /// Ends the request's login and clears its cookie.
 pub fn log_out(frontend: &ConsoleFrontend, headers: &HeaderMap) -> CookieResponse {
     frontend.logins.remove(headers);
-    set_cookie(&format!("{COOKIE}=; Max-Age=0"))
+    set_cookie(&format!("{}=; Max-Age=0", cookie_name(headers)))
 }
 
 fn set_cookie(cookie: &str) -> CookieResponse {
@@ -152,20 +188,20 @@ mod tests {
         let ann = Identity { scheme: "digest".into(), id: "ann".into() };
         let key = logins.add(vec![ann.clone()]);
         let cookies = with(&format!("theme=dark; {COOKIE}={key}"));
-        assert_eq!(logins.of(&cookies), [ann]);
-        assert_eq!(logins.of(&with(&format!("{COOKIE}={}", "0".repeat(32)))), []);
+        assert_eq!(logins.of(&cookies), Some(Some(vec![ann])));
+        assert_eq!(logins.of(&with(&format!("{COOKIE}={}", "0".repeat(32)))), Some(None));
         tokio::time::advance(IDLE_TIMEOUT - Duration::from_secs(1)).await;
-        assert_eq!(logins.of(&cookies).len(), 1, "the login is valid until the idle timeout");
+        assert!(logins.of(&cookies).flatten().is_some(), "the login is valid until the idle timeout");
         for _ in 1..LOGINS_MAX {
             logins.add(Vec::new());
         }
-        assert_eq!(logins.of(&cookies).len(), 1);
+        assert!(logins.of(&cookies).flatten().is_some());
         tokio::time::advance(Duration::from_secs(1)).await;
         logins.of(&cookies);
         logins.add(Vec::new());
         assert_eq!(logins.by_key.lock().len(), LOGINS_MAX);
-        assert_eq!(logins.of(&cookies).len(), 1, "a recently used login is not evicted");
+        assert!(logins.of(&cookies).flatten().is_some(), "a recently used login is not evicted");
         tokio::time::advance(IDLE_TIMEOUT).await;
-        assert_eq!(logins.of(&cookies), []);
+        assert_eq!(logins.of(&cookies), Some(None));
     }
 }

@@ -1,6 +1,7 @@
 //! Request handling shared by the console's routes: the caller's identity, query parsing and error responses.
 
 use std::future::Future;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Query};
@@ -20,7 +21,7 @@ use quorate_core::codec::reason::Reason;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{Child, ReadResult};
-use quorate_core::operations::request::{ChildFields, ReadRequest};
+use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::tree::znode::Stat;
 use quorate_discovery::{Directory, Discovery};
 use quorate_frontends::Backend;
@@ -42,6 +43,9 @@ pub struct Principal {
     pub identities: Vec<Identity>,
     /// Whether the connection is encrypted or comes from a loopback address.
     pub is_secure: bool,
+    /// Whether the request has a login cookie, and if so, whether that login is still valid.
+    pub login: Option<Result<(), String>>,
+    is_read: bool,
 }
 
 impl Principal {
@@ -70,6 +74,9 @@ impl Principal {
         operation: &'static str,
         role: Role,
     ) -> Result<&ConsoleComponents, Error> {
+        if self.repeats_read(operation, role) {
+            return Ok(&self.components);
+        }
         let admitted = self.components.administration.authorise(operation, &self.identities, role).await;
         admitted.map_err(|error| self.name_in_denial(error))?;
         Ok(&self.components)
@@ -80,8 +87,26 @@ impl Principal {
     /// # Errors
     /// The same as [`Principal::require_role`].
     pub async fn scope(&self, operation: &'static str) -> Result<(Scope, &Backend), Error> {
+        if self.repeats_read(operation, Role::Operator) {
+            return Ok((Scope::All, &self.components.backend));
+        }
         let scope = self.components.administration.scope(operation, &self.identities, Role::Operator).await;
         Ok((scope.map_err(|error| self.name_in_denial(error))?, &self.components.backend))
+    }
+
+    /// Returns whether the caller has `role`, and only polls what the audit log has just recorded.
+    fn repeats_read(&self, operation: &str, role: Role) -> bool {
+        self.is_read
+            && self.coordinator().authorizer().acts_as(role, &self.identities)
+            && self.frontend.polls.was_audited(operation, &self.names())
+    }
+
+    /// Waits until this member has every write that has been acknowledged, so that a preview shows the present.
+    ///
+    /// # Errors
+    /// `Unavailable` without a quorum.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        self.directory().wait_fresh(Consistency::Linearizable).await.map(drop)
     }
 
     fn name_in_denial(&self, error: Error) -> Error {
@@ -156,7 +181,7 @@ impl Principal {
     /// # Errors
     /// `AuthFailed` if the credential is invalid.
     pub async fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
-        // The login form has two fields, so a token arrives as the password of any name.
+        // A token arrives alone, or as the password of any name.
         let password = split_password(credential).map_or(credential, |(_, password)| password);
         let (scheme, credential) = if Token::id_in(password).is_some()
             || is_jwt(password) && !self.coordinator().authorizer().issuers().is_empty()
@@ -259,26 +284,28 @@ impl Principal {
         let coordinator = &components.backend.coordinator;
         let mut identities =
             authenticate(&components.authenticator, coordinator, &caller, &head.headers).await?;
-        let login = frontend.logins.of(&head.headers);
-        match coordinator.authorizer().check_credentials(&login) {
-            Ok(()) => merge_identities(&mut identities, &login)?,
-            // The Account page must still work, so that the user can log in again.
-            Err(_) if matches!(head.uri.path(), crate::logins::ROUTE | "/api/me") => {}
-            Err(error) => {
-                return Err(Error::new(
-                    error.kind,
-                    format!("{}; log in again or log out on the Account page", error.detail),
-                ));
+        let login = frontend.logins.of(&head.headers).map(|login| {
+            let login = login.ok_or("it has expired, or the member has restarted")?;
+            coordinator.authorizer().check_credentials(&login).map_err(|error| error.detail)?;
+            Ok::<_, String>(login)
+        });
+        match &login {
+            Some(Ok(login)) => merge_identities(&mut identities, login)?,
+            // These two routes must still work, so that the user can log in again.
+            Some(Err(reason)) if !matches!(head.uri.path(), crate::logins::ROUTE | "/api/me") => {
+                return Err(Error::new(ErrorKind::AuthFailed, format!("your login has ended: {reason}")));
             }
+            _ => {}
         }
+        let login = login.map(|login| login.map(drop));
         coordinator.authorizer().admit_connection(&caller, &identities)?;
-        Ok(Principal { components, frontend, identities, is_secure })
+        Ok(Principal { components, frontend, identities, is_secure, login, is_read: head.method.is_safe() })
     }
 }
 
 /// An error that is sent to the browser as an HTTP status with a JSON body.
 #[derive(Debug)]
-pub struct ApiError(Error);
+pub struct ApiError(pub(crate) Error);
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> ApiError {
@@ -302,6 +329,7 @@ impl IntoResponse for ApiError {
             ErrorKind::NoNode => StatusCode::NOT_FOUND,
             ErrorKind::BadArguments | ErrorKind::TooLarge => StatusCode::BAD_REQUEST,
             ErrorKind::BadVersion
+            | ErrorKind::GuardFailed
             | ErrorKind::NodeExists
             | ErrorKind::NotEmpty
             | ErrorKind::NewConfigNoQuorum => StatusCode::CONFLICT,
@@ -315,8 +343,8 @@ impl IntoResponse for ApiError {
             (ErrorKind::NoAuth, Reason::Node(path)) => {
                 format!("permission denied for node {path}")
             }
-            (ErrorKind::BadVersion, _) => {
-                format!("conflict with a concurrent change; reload and retry: {}", error.detail)
+            (ErrorKind::BadVersion | ErrorKind::GuardFailed, _) => {
+                format!("conflict with a concurrent change: {}", error.detail)
             }
             (ErrorKind::NodeExists, Reason::Node(path)) => {
                 format!("node {path} already exists")
@@ -329,6 +357,25 @@ impl IntoResponse for ApiError {
         (status, Extension(error.kind), Json(ErrorJson { code: name_of(code(error.kind)), message }))
             .into_response()
     }
+}
+
+/// Summarizes the zxids on which a preview rests, as the value of its field `seen`.
+pub(crate) fn fingerprint(basis: impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    basis.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
+/// Returns the error for a write whose dialog showed an earlier state of `what`.
+pub(crate) fn conflict(what: &str) -> Error {
+    Error::new(ErrorKind::BadVersion, format!("{what} has changed"))
+}
+
+/// Parses a number that the user has typed.
+pub(crate) fn number(field: &str, text: &str, min: u32, max: u32) -> Result<u32, Error> {
+    text.trim().parse().ok().filter(|number| (min..=max).contains(number)).ok_or_else(|| {
+        Error::bad_arguments(format!("{field} must be a whole number from {min} to {max}, not {text:?}"))
+    })
 }
 
 /// The response to a successful write.

@@ -108,6 +108,10 @@ pub struct MovesJson {
     moved: u64,
     /// Each instance that receives keys, with its share of all keys in thousandths.
     to: Vec<(Arc<str>, u64)>,
+    /// Whether the ring would have no instance left.
+    is_last: bool,
+    /// The number of shards that the instance holds, if the service is sharded.
+    shards: Option<usize>,
 }
 
 /// Renders the ring as an SVG image.
@@ -138,7 +142,10 @@ pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJ
 /// Estimates which keys move if an instance's weight changes or the instance is removed.
 pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
     let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
-    Ok(Json(long_work(|| estimate_moves(&service, &query)).await))
+    let held =
+        principal.directory().with_shards(&service, &principal.identities, |map| map.summary().held).await?;
+    let shards = held.map(|held| held.get(query.instance.as_str()).map_or(0, Vec::len));
+    Ok(Json(MovesJson { shards, ..long_work(|| estimate_moves(&service, &query)).await }))
 }
 
 fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
@@ -158,6 +165,8 @@ fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
         *to.entry(owner.clone()).or_default() += keys;
     }
     MovesJson {
+        is_last: then.members().is_empty() && !now.members().is_empty(),
+        shards: None,
         moved: permille(moved.moved),
         to: to.into_iter().map(|(owner, keys)| (owner, permille(keys))).collect(),
     }

@@ -4,10 +4,14 @@
 use std::time::Duration;
 
 use axum::Json;
+use bytesize::ByteSize;
 use quorate_core::error::Error;
+use quorate_core::id::SessionId;
+use quorate_core::operations::bulk::NodeKind;
 use quorate_core::operations::request::ReadRequest;
-use quorate_decode::{Gap, Searched};
+use quorate_decode::{Condition, Field, Gap, Query, Searched};
 use quorate_frontends::listing::{Cursor, Visit};
+use regex_lite::Regex;
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -28,7 +32,8 @@ const TEXT_BYTES_MAX: usize = 1000;
 #[derive(Debug, Deserialize)]
 pub struct SearchQuery {
     path: String,
-    /// The text to find in node names and values, ignoring case.
+    /// Options of `quorate find`. Any other text is looked for in names and values, ignoring case, and is also tried
+    /// as a condition such as `port=8081`.
     text: String,
     /// Resumes the search after the node with this path.
     after: Option<String>,
@@ -66,12 +71,17 @@ struct HitJson {
 
 /// Scans the next part of the subtree and returns its matches.
 pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<FoundJson> {
-    let text = query.text.to_lowercase();
+    let text = query.text.as_str();
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         let detail =
             format!("the search text is {} bytes long; it must be 1 to {TEXT_BYTES_MAX} bytes", text.len());
         return Err(Error::bad_arguments(detail).into());
     }
+    let options =
+        text.starts_with("--").then(|| parse_options(text)).transpose().map_err(Error::bad_arguments)?;
+    let condition = text.parse::<Condition>().ok().filter(|_| text.contains('='));
+    let lower_case = text.to_lowercase();
+    let now_ms = principal.coordinator().view().cluster_time().0;
     // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let began = Instant::now();
@@ -81,9 +91,23 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
         response.seen += 1;
         response.denied += u64::from(is_denied);
         let searched = Searched::new(node.data.as_deref(), BYTES_MAX);
-        let value = searched.find(|value| excerpt(&value.to_lowercase(), &text));
-        let is_in = |name: &str| name.to_lowercase().contains(&text);
-        if value.is_some() || is_in(&node.name) || is_in(&quorate_decode::name(&node.name)) {
+        let mut value = None;
+        let is_match = if let Some(options) = &options {
+            // No request shows the kind, but the user may read this node.
+            let stored = || principal.coordinator().view().with_state(|state| state.node_image(&path));
+            let needs_kind = options.kind.is_some() || options.owner.is_some();
+            let kind = needs_kind.then(stored).flatten().map_or(NodeKind::Persistent, |image| image.kind);
+            node.stat.is_some_and(|stat| options.matches_metadata(&stat, kind, now_ms))
+                && options.matches(&node.name, &searched)
+        } else {
+            value = searched.find(|value| excerpt(value, &lower_case));
+            let is_in = |name: &str| name.to_lowercase().contains(&lower_case);
+            value.is_some()
+                || is_in(&node.name)
+                || is_in(&quorate_decode::name(&node.name))
+                || condition.as_ref().is_some_and(|condition| condition.holds(&searched))
+        };
+        if is_match {
             response.found.push(HitJson { path: path.clone(), value });
         } else {
             match searched.gap() {
@@ -100,18 +124,76 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
             yield_now().await;
         }
     }
+    // A later part may have the field, so only a search in one part can tell that none has it.
+    if query.after.is_none() && response.after.is_none() {
+        let understood = options.iter().flat_map(Query::fields).try_for_each(Field::check_understood);
+        understood.map_err(|problem| Error::bad_arguments(format!("{problem}; {}", Field::HINT)))?;
+    }
     Ok(Json(response))
+}
+
+/// Parses the conditions of `quorate find`.
+fn parse_options(text: &str) -> Result<Query, String> {
+    let mut words = shlex::split(text).ok_or("the search has an unclosed quote")?.into_iter();
+    let mut query = Query::default();
+    while let Some(word) = words.next() {
+        let (option, value) = match word.split_once('=') {
+            Some((option, value)) => (option, value.to_owned()),
+            None => (word.as_str(), words.next().ok_or(format!("{word} needs a value"))?),
+        };
+        let invalid = |expected: &str| format!("invalid {option} {value:?}: {expected}");
+        let regex = || Regex::new(&value).map_err(|error| invalid(&error.to_string()));
+        let size = || {
+            value.parse().map(|ByteSize(bytes)| bytes).map_err(|_| invalid("expected a size, such as 64KiB"))
+        };
+        // The library takes M for months, and panics on a long sum that is just too large.
+        let age = || {
+            let age =
+                (!value.contains('M') && value.len() <= 20).then(|| humantime::parse_duration(&value).ok());
+            age.flatten().ok_or_else(|| invalid("expected a duration, such as 30s or 1d"))
+        };
+        let kind = ["persistent", "ephemeral", "container", "ttl"].into_iter().find(|kind| *kind == value);
+        let is_repeated = match option {
+            "--name" => query.name.replace(value.clone()).is_some(),
+            "--name-regex" => query.name_regex.replace(regex()?).is_some(),
+            "--value" => query.value.replace(value.clone()).is_some(),
+            "--value-regex" => query.value_regex.replace(regex()?).is_some(),
+            "--contains" => query.contains.replace(value.clone()).is_some(),
+            "--older" => query.older.replace(age()?).is_some(),
+            "--newer" => query.newer.replace(age()?).is_some(),
+            "--larger" => query.larger.replace(size()?).is_some(),
+            "--smaller" => query.smaller.replace(size()?).is_some(),
+            "--kind" => query
+                .kind
+                .replace(kind.ok_or_else(|| invalid("expected persistent, ephemeral, container or ttl"))?)
+                .is_some(),
+            "--owner" => query
+                .owner
+                .replace(SessionId::from_hex(&value).ok_or_else(|| invalid("expected an id such as 0x1f"))?)
+                .is_some(),
+            "--where" => {
+                query.conditions.push(value.parse().map_err(invalid)?);
+                false
+            }
+            _ => return Err(format!("{option} is not a condition of `quorate find`")),
+        };
+        if is_repeated {
+            return Err(format!("{option} is given twice"));
+        }
+    }
+    Ok(query)
 }
 
 /// The number of characters of context on each side of a match.
 const CONTEXT_CHARS: usize = 40;
 
+/// Returns the part of `value` around `text`, which is in lower case.
 fn excerpt(value: &str, text: &str) -> Option<String> {
-    let start = value.find(text)?;
-    let before = value[..start].char_indices().rev().nth(CONTEXT_CHARS).map_or(0, |(index, _)| index);
-    let end = start + text.len();
-    let after = value[end..].char_indices().nth(CONTEXT_CHARS).map_or(value.len(), |(index, _)| end + index);
-    Some(value[before..after].to_owned())
+    let lower_case = value.to_lowercase();
+    // A few letters become two in lower case, which only shifts the excerpt.
+    let start = lower_case[..lower_case.find(text)?].chars().count();
+    let skipped = start.saturating_sub(CONTEXT_CHARS);
+    Some(value.chars().skip(skipped).take(start - skipped + text.chars().count() + CONTEXT_CHARS).collect())
 }
 
 #[cfg(test)]
@@ -122,8 +204,8 @@ mod tests {
     fn an_excerpt_is_short_and_ends_on_character_boundaries() {
         let long = "ü".repeat(100);
         let found = excerpt(&format!("{long}needle{long}"), "needle").expect("the text contains the needle");
-        assert_eq!(found.chars().count(), 41 + 6 + 40);
-        assert_eq!(excerpt("a needle", "needle").as_deref(), Some("a needle"));
+        assert_eq!(found.chars().count(), 40 + 6 + 40);
+        assert_eq!(excerpt("A Needle", "needle").as_deref(), Some("A Needle"));
         assert_eq!(excerpt("a", "needle"), None);
     }
 }

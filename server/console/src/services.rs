@@ -1,28 +1,31 @@
 //! The API of the Services page. It lists services and instances from this member's copy of the registry, and
 //! changes instance modes, instance weights and service policies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::body::Bytes;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
+use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::exclusion::{Candidate, Exclusion};
-use quorate_core::registry::instance::{Health, Mode};
+use quorate_core::registry::exclusion::{Candidate, Exclusion, is_routed};
+use quorate_core::registry::instance::{Health, Mode, WEIGHT_MAX};
 use quorate_core::registry::names::to_label;
-use quorate_core::registry::policy::{Balancing, Policy, Split};
-use quorate_core::registry::{ParsedEntry, PolicyEntry, ServiceName};
+use quorate_core::registry::policy::{Balancing, Policy};
+use quorate_core::registry::policy_edit::{Releases, implied_points, parse_split};
+use quorate_core::registry::routes::Route;
+use quorate_core::registry::{Entry, ParsedEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::policies::{Expected, PolicyParts};
 use serde::{Deserialize, Serialize};
 
-use crate::request::{JsonResult, Principal, WriteJson};
+use crate::request::{JsonResult, Principal, WriteJson, conflict, fingerprint, number};
 use crate::tree::owner;
 
 /// The maximum number of services in one response.
 const SERVICES_PAGE: usize = 200;
 /// The maximum number of instances in one response.
-const INSTANCES_PAGE: usize = 500;
+const INSTANCES_PAGE: usize = 100;
 
 /// The query of `GET /api/services`.
 #[derive(Debug, Default, Deserialize)]
@@ -30,9 +33,6 @@ pub struct ServicesQuery {
     /// Lists the services after this `namespace/service`. If empty, the list starts at the first service.
     #[serde(default)]
     after: String,
-    /// Lists only the services with this text in their name or in an instance's id, ignoring case.
-    #[serde(default)]
-    search: String,
     #[serde(flatten)]
     filter: InstanceFilter,
 }
@@ -41,13 +41,21 @@ pub struct ServicesQuery {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct InstanceFilter {
+    /// A part of an instance's id or address, or of a service's name, ignoring case.
+    search: String,
     status: String,
     tag: String,
 }
 
 impl InstanceFilter {
-    fn is_empty(&self) -> bool {
-        self.status.is_empty() && self.tag.is_empty()
+    fn is_in(&self, text: &str) -> bool {
+        self.search.is_empty() || text.to_lowercase().contains(&self.search.to_lowercase())
+    }
+
+    fn is_found(&self, entry: &ParsedEntry) -> bool {
+        self.is_in(&entry.instance.id)
+            || self.is_in(&entry.instance.endpoint(""))
+            || entry.alias().is_some_and(|alias| self.is_in(&alias.id))
     }
 
     fn matches(&self, entry: &ParsedEntry) -> bool {
@@ -72,6 +80,8 @@ struct ServiceJson {
     /// The number of instances with each status.
     statuses: BTreeMap<&'static str, usize>,
     zones: Vec<String>,
+    /// Whether the search matches only instances, and not the service's name.
+    is_found_by_instance: bool,
     is_panicking: bool,
 }
 
@@ -82,6 +92,13 @@ pub struct ServiceQuery {
     service: String,
     /// Lists the instances after this instance id.
     after: Option<String>,
+    /// Lists only the instance with this id.
+    only: Option<String>,
+    /// If present, lists only the instances without a share of the traffic.
+    idle: Option<String>,
+    /// The zone of the client whose traffic is shown.
+    #[serde(default)]
+    zone: String,
     #[serde(flatten)]
     filter: InstanceFilter,
 }
@@ -89,8 +106,12 @@ pub struct ServiceQuery {
 /// One page of a service's instances, ordered by id.
 #[derive(Debug, Serialize)]
 pub struct InstancesJson {
-    /// The service's policy, if it has one and the caller may read it.
-    policy: Option<PolicyJson>,
+    policy: PolicyJson,
+    is_sharded: bool,
+    /// The numbers of instances: all, those with a share of the traffic, and those that match the query.
+    total: usize,
+    receivers: usize,
+    matching: usize,
     /// The names of all load-balancing algorithms.
     balancings: Vec<&'static str>,
     is_panicking: bool,
@@ -101,6 +122,7 @@ pub struct InstancesJson {
 #[derive(Debug, Serialize)]
 struct InstanceJson {
     id: String,
+    seen: String,
     /// The id and node that a client of Consul's API registered.
     registered_as: Option<(String, String)>,
     endpoint: String,
@@ -114,8 +136,8 @@ struct InstanceJson {
     version: String,
     metadata: BTreeMap<String, String>,
     tags: Vec<String>,
-    /// The share of requests, from 0 to 1, that this instance is expected to receive from a client whose zone
-    /// is unknown.
+    /// The share of requests, from 0 to 1, that this instance is expected to receive from a client in the
+    /// query's zone.
     traffic: f64,
     /// Why that share is 0.
     no_traffic: Option<String>,
@@ -133,29 +155,29 @@ struct CheckJson {
 }
 
 /// The most commonly changed fields of a service policy. `quorate service policy` can change all fields.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PolicyJson {
-    /// The policy's version, used to detect concurrent updates. `None` if the service has no policy.
-    version: Option<i32>,
-    balancing: String,
-    /// The traffic split, as pairs of instance version and weight.
-    split: Vec<(String, u32)>,
+#[derive(Debug, Serialize)]
+struct PolicyJson {
+    /// The zxid that last changed the policy, or 0 if the caller sees the default.
+    seen: u64,
+    balancing: &'static str,
+    split: String,
     /// The request timeout in milliseconds. 0 means no timeout.
     timeout_ms: u32,
     is_zone_aware: bool,
+    routes: usize,
 }
 
-impl From<&PolicyEntry> for PolicyJson {
-    fn from(PolicyEntry { policy, version, .. }: &PolicyEntry) -> PolicyJson {
-        PolicyJson {
-            version: Some(*version),
-            balancing: policy.balancing.name().into(),
-            split: policy.split.iter().map(|part| (part.version.clone(), part.weight)).collect(),
-            timeout_ms: policy.timeout_ms,
-            is_zone_aware: policy.is_zone_aware,
-        }
-    }
+/// The body of `PUT /api/policy`: the fields that the user has changed, as typed.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct PolicyEdit {
+    seen: u64,
+    balancing: Option<String>,
+    split: Option<String>,
+    timeout_ms: Option<String>,
+    is_zone_aware: Option<bool>,
+    /// Confirms a split that does not fit the instances.
+    force: bool,
 }
 
 /// The query of `PUT /api/mode` and `PUT /api/weight`.
@@ -166,45 +188,64 @@ pub struct InstanceQuery {
     instance: String,
     /// The requested mode: `serving`, `draining` or `maintenance`.
     mode: Option<String>,
-    weight: Option<u32>,
+    #[serde(default)]
+    reason: String,
+    #[serde(default)]
+    weight: String,
+    /// The field of the instance that the user saw. If given, a change fails unless it still holds.
+    seen: Option<String>,
 }
 
-/// The time that a draining instance gets to finish its requests, in milliseconds.
-const DRAIN_MS: u32 = 30_000;
+impl InstanceQuery {
+    fn check(&self, entry: &Entry) -> Result<(), Error> {
+        match &self.seen {
+            Some(expected) if *expected != seen(entry) => {
+                Err(conflict(&format!("the instance {}", self.instance)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
-/// Sets an instance's mode to serving, draining or maintenance.
+/// Identifies a registration, and what operators have set on it. The zxid of its last change would not do, because
+/// every report of its load changes that.
+fn seen(Entry { registered, instance, .. }: &Entry) -> String {
+    let mode = std::mem::discriminant(&instance.mode);
+    fingerprint((
+        registered.0,
+        instance.generation,
+        &instance.address,
+        &instance.ports,
+        &instance.version,
+        mode,
+        instance.weight,
+    ))
+}
+
+/// Sets an instance's mode, as `quorate service drain`, `maintenance` and `resume` do.
 pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    let takes_window = principal.discovery().instances().takes_drain_window(&name, &query.instance);
     let mode = match query.mode.as_deref() {
         Some("serving") => Mode::Serving,
-        Some("draining") => Mode::Draining { window_ms: if takes_window { DRAIN_MS } else { 0 } },
+        Some("draining") => Mode::Draining { window_ms: 0 },
         Some("maintenance") => Mode::Maintenance,
-        other => {
-            return Err(Error::bad_arguments(format!(
-                "invalid mode {other:?}: must be serving, draining or maintenance"
-            ))
-            .into());
-        }
+        _ => return Err(Error::bad_arguments("mode must be serving, draining or maintenance").into()),
     };
-    let changed = principal
-        .discovery()
-        .instances()
-        .set_mode(&name, &query.instance, mode, "", None, &principal.identities)
-        .await?;
-    Ok(Json(WriteJson { zxid: changed.0 }))
+    principal.directory().check_readable(&name, &principal.identities)?;
+    let (instances, check) = (principal.discovery().instances(), |entry: &Entry| query.check(entry));
+    let changed =
+        instances.set_mode_if(&name, &query.instance, mode, &query.reason, check, &principal.identities);
+    Ok(Json(WriteJson { zxid: changed.await?.0 }))
 }
 
 /// Sets an instance's load-balancing weight.
 pub async fn set_weight(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
-    let weight = query.weight.ok_or_else(|| Error::bad_arguments("the weight parameter is missing"))?;
+    let weight = number("the weight", &query.weight, 1, WEIGHT_MAX)?;
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    let changed = principal
-        .discovery()
-        .instances()
-        .set_weight(&name, &query.instance, weight, &principal.identities)
-        .await?;
-    Ok(Json(WriteJson { zxid: changed.0 }))
+    principal.directory().check_readable(&name, &principal.identities)?;
+    let (instances, check) = (principal.discovery().instances(), |entry: &Entry| query.check(entry));
+    let changed = instances.set_weight_if(&name, &query.instance, weight, check, &principal.identities);
+    Ok(Json(WriteJson { zxid: changed.await?.0 }))
 }
 
 /// The query of `PUT /api/policy` and `GET /api/ring`.
@@ -214,36 +255,48 @@ pub struct NameQuery {
     pub(crate) service: String,
 }
 
-/// Updates a service's policy from a [`PolicyJson`] body. Policy fields that `PolicyJson` does not define
-/// keep their values.
-pub async fn set_policy(principal: Principal, query: NameQuery, changed: Bytes) -> JsonResult<WriteJson> {
+/// Changes the given fields of a service's policy, by the rules of `quorate service policy`.
+pub async fn set_policy(principal: Principal, query: NameQuery, body: Bytes) -> JsonResult<WriteJson> {
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    principal.directory().check_readable(&name, &principal.identities)?;
-    let changed: PolicyJson = serde_json::from_slice(&changed)
+    let (directory, identities) = (principal.directory(), &principal.identities);
+    directory.check_readable(&name, identities)?;
+    let edit: PolicyEdit = serde_json::from_slice(&body)
         .map_err(|error| Error::bad_arguments(format!("invalid policy: {error}")))?;
-    let balancing = Balancing::from_name(&changed.balancing);
-    let balancing = balancing.ok_or_else(|| {
-        Error::bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing))
-    })?;
-    let discovery = principal.discovery();
-    discovery.directory().wait_fresh(Consistency::Linearizable).await?;
-    let current = discovery.directory().service(&name);
-    if current.policy_entry().map(|entry| entry.version) != changed.version {
-        let message = format!("the policy of {name} has changed since it was loaded");
-        return Err(Error::new(ErrorKind::BadVersion, message).into());
+    principal.catch_up().await?;
+    let service = directory.service(&name);
+    if directory.visible_policy(&service, identities).map_or(0, |entry| entry.changed.0) != edit.seen {
+        return Err(conflict(&format!("the policy of {name}")).into());
     }
-    let policy = Policy {
-        balancing,
-        split: changed.split.into_iter().map(|(version, weight)| Split { version, weight }).collect(),
-        timeout_ms: changed.timeout_ms,
-        is_zone_aware: changed.is_zone_aware,
-        ..current.policy()
-    };
-    let expected = changed.version.map_or(Expected::Absent, Expected::Version);
-    let changed = discovery
-        .policies()
-        .set(&name, &policy, PolicyParts::default(), expected, &principal.identities)
-        .await?;
+    let old = directory.effective_policy(&service, identities);
+    let mut new = Policy { is_zone_aware: edit.is_zone_aware.unwrap_or(old.is_zone_aware), ..old.clone() };
+    if let Some(balancing) = &edit.balancing {
+        let unknown = || Error::bad_arguments(format!("unknown balancing algorithm {balancing:?}"));
+        new.balancing = Balancing::from_name(balancing).ok_or_else(unknown)?;
+    }
+    if let Some(timeout) = &edit.timeout_ms {
+        new.timeout_ms = number("the request timeout", timeout, 0, u32::MAX)?;
+    }
+    let invalid_split = |problem: &str| Error::bad_arguments(format!("invalid traffic split: {problem}"));
+    if let Some(split) = &edit.split {
+        new.split = parse_split(split).map_err(|problem| invalid_split(&problem))?;
+    }
+    if new == old {
+        return Ok(Json(WriteJson { zxid: edit.seen }));
+    }
+    if new.split != old.split {
+        let visible = directory.visible(&name, service.parsed_entries(), identities);
+        let running = Releases(visible.iter().map(|entry| entry.instance.version.as_str()).collect());
+        if running.rejects_empty_name(&new.split) {
+            return Err(invalid_split("a release is empty").into());
+        }
+        if let Some(problem) = running.split_problem(&new.split).filter(|_| !edit.force) {
+            return Err(invalid_split(&problem).into());
+        }
+    }
+    let keys = implied_points(&old, &new).map(|points| service.key_options().with_points_per_weight(points));
+    let parts = PolicyParts { keys, ..PolicyParts::default() };
+    let expected = if edit.seen == 0 { Expected::Absent } else { Expected::Modified(Zxid(edit.seen)) };
+    let changed = principal.discovery().policies().set(&name, &new, parts, expected, identities).await?;
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
@@ -254,37 +307,40 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let mut found = Vec::new();
     let lister = directory.lister(principal.identities.clone());
     let services = directory.readable_services(None, &lister);
-    let search = query.search.to_lowercase();
-    let matches = |text: &str| text.to_lowercase().contains(&search);
-    let is_match = |entry: &&ParsedEntry| {
-        matches(&entry.instance.id)
-            || entry.alias().is_some_and(|alias| matches(&alias.service) || matches(&alias.id))
-    };
+    let filter = &query.filter;
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
     for service in services.iter().filter(|service| is_after(service.name())) {
         let Some(visible) = directory.listed(service, &lister) else { continue };
-        if !matches(&service.name().to_string()) && !visible.iter().any(is_match) {
-            continue;
-        }
-        if !query.filter.is_empty() && !visible.iter().any(|entry| query.filter.matches(entry)) {
+        let registered_as = visible.iter().find_map(|entry| entry.alias()).map(|alias| alias.service.clone());
+        let is_named = filter.is_in(&format!("{}/{}", service.name().namespace(), service.name().service()))
+            || registered_as.as_ref().is_some_and(|alias| filter.is_in(alias));
+        let needs_instance = !is_named || !filter.status.is_empty() || !filter.tag.is_empty();
+        if needs_instance
+            && !visible.iter().any(|entry| filter.matches(entry) && (is_named || filter.is_found(entry)))
+        {
             continue;
         }
         if found.len() == SERVICES_PAGE {
             return Ok(Json(ServicesJson { services: found, more: true }));
         }
-        let registered_as = visible.iter().find_map(|entry| entry.alias()).map(|alias| alias.service.clone());
-        let (mut statuses, mut zones) = (BTreeMap::new(), Vec::new());
+        let (mut statuses, mut zones) = (BTreeMap::new(), BTreeSet::new());
         for entry in visible {
             *statuses.entry(entry.instance.status().name()).or_default() += 1;
-            zones.push(entry.instance.locality.zone.clone());
+            zones.insert(entry.instance.locality.zone.as_str());
         }
-        zones.sort_unstable();
-        zones.dedup();
-        zones.retain(|zone| !zone.is_empty());
+        let zones = zones.into_iter().filter(|zone| !zone.is_empty()).map(Into::into).collect();
         let is_panicking = service.is_panicking();
         let (namespace, service) = (service.name().namespace().into(), service.name().service().into());
-        found.push(ServiceJson { namespace, service, registered_as, statuses, zones, is_panicking });
+        found.push(ServiceJson {
+            namespace,
+            service,
+            registered_as,
+            statuses,
+            zones,
+            is_found_by_instance: !is_named,
+            is_panicking,
+        });
     }
     Ok(Json(ServicesJson { services: found, more: false }))
 }
@@ -297,38 +353,63 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     let service = discovery.directory().service(&name);
     discovery.directory().check_access(&service, &principal.identities)?;
     let visible = discovery.directory().visible(&name, service.parsed_entries(), &principal.identities);
-    let shares = discovery.directory().traffic(&service, &visible, String::new(), &principal.identities);
+    let shares = discovery.directory().traffic(&service, &visible, query.zone, &principal.identities);
     let share = |entry: &ParsedEntry| shares.get(&entry.instance.id).copied().unwrap_or(0.0);
     let policy = discovery.directory().effective_policy(&service, &principal.identities);
-    let receivers = visible.iter().filter(|entry| share(entry) > 0.0).map(|entry| candidate(entry, &policy));
-    let exclusion = Exclusion::beside(&receivers.collect::<Vec<_>>());
-    let mut visible: Vec<&ParsedEntry> =
-        visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
-    visible.retain(|entry| query.filter.matches(entry));
+    let stored = discovery.directory().visible_policy(&service, &principal.identities);
+    let routes = if stored.is_some() { service.routes() } else { &[] };
+    let receivers =
+        visible.iter().filter(|entry| share(entry) > 0.0).map(|entry| candidate(entry, &policy, routes));
+    let receivers = Vec::from_iter(receivers);
+    let exclusion = Exclusion::beside(&receivers);
+    let total = visible.len();
+    let mut visible = visible;
+    visible.retain(|entry| {
+        query.filter.matches(entry)
+            && query.filter.is_found(entry)
+            && query.only.as_ref().is_none_or(|id| *id == entry.instance.id)
+            && (query.idle.is_none() || share(entry) == 0.0)
+    });
+    let matching = visible.len();
+    visible.retain(|entry| Some(&entry.instance.id) > query.after.as_ref());
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
     let checks = discovery.checks().results.of(&name, &visible).await;
     let instances = visible.into_iter().zip(checks).map(|(entry, checks)| {
-        let no_traffic =
-            (share(entry) == 0.0).then(|| exclusion(candidate(entry, &policy)).explain(entry.state()));
+        let no_traffic = (share(entry) == 0.0)
+            .then(|| exclusion(candidate(entry, &policy, routes)).explain(entry.state()));
         instance(entry, share(entry), no_traffic, checks)
     });
+    let instances = instances.collect();
+    let split = Vec::from_iter(policy.split.iter().map(|part| format!("{}={}", part.version, part.weight)));
     Ok(Json(InstancesJson {
-        policy: discovery.directory().visible_policy(&service, &principal.identities).map(Into::into),
+        policy: PolicyJson {
+            seen: stored.map_or(0, |entry| entry.changed.0),
+            balancing: policy.balancing.name(),
+            split: split.join(", "),
+            timeout_ms: policy.timeout_ms,
+            is_zone_aware: policy.is_zone_aware,
+            routes: routes.len(),
+        },
+        is_sharded: principal.get(&name.shards_path()).await.is_ok(),
+        total,
+        receivers: receivers.len(),
+        matching,
         balancings: Balancing::ALL.map(Balancing::name).into(),
         is_panicking: service.is_panicking(),
-        instances: instances.collect(),
+        instances,
         more,
     }))
 }
 
-fn candidate(entry: &ParsedEntry, Policy { port, split, .. }: &Policy) -> Candidate {
+fn candidate(entry: &ParsedEntry, Policy { port, split, .. }: &Policy, routes: &[Route]) -> Candidate {
     let instance = &entry.instance;
     Candidate {
         is_usable: instance.status().is_usable(),
         has_port: port.is_empty() || instance.ports.contains_key(port),
         is_stale: entry.is_stale,
+        is_routed: is_routed(routes, &instance.version),
         is_in_split: split.is_empty()
             || split.iter().any(|part| part.weight > 0 && part.version == instance.version),
     }
@@ -353,6 +434,7 @@ fn instance(
     };
     InstanceJson {
         id: instance.id.clone(),
+        seen: seen(entry),
         registered_as: entry.alias().map(|alias| (alias.id.clone(), alias.node.clone())),
         endpoint: instance.endpoint(""),
         region: instance.locality.region.clone(),

@@ -1,29 +1,33 @@
 //! Exports and imports a [subtree file](quorate_subtree::file), with the rights of the user's ordinary requests.
 //! An import is one transaction, unless it changes the ACL of an existing node.
 
+use std::collections::BTreeMap;
 use std::io::Cursor;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryStreamExt};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
-use quorate_core::operations::command::Operation;
+use quorate_core::operations::command::{Guard, MultiOperation, Operation};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::path::{self, is_within};
 use quorate_subtree::file::{self, ExportOptions, SubtreeFile};
 use quorate_subtree::{
-    BatchLimits, Copier, Mode, Node, Options, Origin, Outcome, Reader, Scope, Walk, Warning, Writer,
-    is_user_path,
+    BatchLimits, Copier, Mode, Node, Options, Origin, Outcome, Reader, Scope, Tree, Walk, Warning, Writer,
+    is_masked, is_user_path,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal};
+use crate::request::{ApiError, JsonResult, Principal, conflict, fingerprint};
+use crate::writes::unchanged;
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
 /// the default limit on operations per transaction.
@@ -40,10 +44,12 @@ pub struct SubtreeQuery {
     /// Whether this is a dry run, which only returns the counts and the warnings.
     #[serde(default, rename = "look")]
     dry_run: bool,
+    /// The field of the import's dry run. If given, the import fails unless it would do the same.
+    seen: Option<String>,
 }
 
 /// The numbers of nodes that an import creates, updates and leaves unchanged.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct ImportJson {
     created: u64,
     changed: u64,
@@ -52,12 +58,46 @@ pub struct ImportJson {
     /// What the import cannot keep.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    changes: Vec<ChangeJson>,
+    seen: String,
+}
+
+/// A node that an import writes.
+#[derive(Debug, Serialize)]
+struct ChangeJson {
+    path: String,
+    is_new: bool,
+    replaces_value: bool,
+    /// The present ACL and the file's, if the import replaces it.
+    replaces_acl: Option<[String; 2]>,
+}
+
+impl ChangeJson {
+    fn new(path: &str, source: Option<&Node>, live: Option<&Node>) -> ChangeJson {
+        let both = source.zip(live.map(|live| &live.image));
+        let acls = both.filter(|(source, live)| {
+            source.has_acl && !is_masked(&source.image.acl) && source.image.acl != live.acl
+        });
+        ChangeJson {
+            path: path.into(),
+            is_new: live.is_none(),
+            replaces_value: both
+                .is_some_and(|(source, live)| source.has_data && source.image.data != live.data),
+            replaces_acl: acls
+                .map(|(source, live)| [describe_acl(&live.acl), describe_acl(&source.image.acl)]),
+        }
+    }
+}
+
+pub(crate) fn describe_acl(acl: &[AclEntry]) -> String {
+    Vec::from_iter(acl.iter().map(|entry| format!("{}:{}:{}", entry.scheme, entry.id, entry.permissions)))
+        .join(", ")
 }
 
 /// Exports a node and its descendants, without counters. The file marks the subtrees that the user may not read.
 pub async fn export(
     principal: Principal,
-    SubtreeQuery { path, dry_run }: SubtreeQuery,
+    SubtreeQuery { path, dry_run, .. }: SubtreeQuery,
 ) -> Result<Response, ApiError> {
     path::validate(&path)?;
     let options = ExportOptions { with_counters: false, allows_partial: true };
@@ -90,7 +130,7 @@ pub async fn export(
 /// Imports a file at `path`: creates missing nodes, and updates the data and ACLs of existing ones.
 pub async fn import(
     principal: Principal,
-    SubtreeQuery { path, dry_run }: SubtreeQuery,
+    SubtreeQuery { path, dry_run, seen }: SubtreeQuery,
     file: Bytes,
 ) -> JsonResult<ImportJson> {
     path::validate(&path)?;
@@ -105,8 +145,18 @@ pub async fn import(
         );
         return Err(Error::bad_arguments(detail).into());
     }
-    let (target, options) =
-        (Walk(User::new(principal)), Options::new(Scope::without_access(&path), Origin::File));
+    principal.catch_up().await?;
+    let nodes: BTreeMap<String, Node> = Tree::<Error>::scan(&source, &path)
+        .map_ok(|node| (node.path().to_owned(), node))
+        .try_collect()
+        .await?;
+    let mut user = User::new(principal);
+    for path in nodes.keys() {
+        let node = user.node(path).await?;
+        user.pinned.insert(path.clone(), node);
+    }
+    let target = Walk(user);
+    let options = Options { lists_changes: true, ..Options::new(Scope::without_access(&path), Origin::File) };
     let copier =
         Copier { source: &source, target: &target, writer: &target.0, options: &options, progress: &() };
     let plan = copier.check().await?;
@@ -121,10 +171,27 @@ pub async fn import(
     if !source.has_kinds() {
         warnings.push("the file does not show containers and TTL nodes, so new ones are persistent".into());
     }
-    if !dry_run {
-        copier.write(&plan).await?;
+    let paths = || plan.changes.iter().map(|change| change.path.as_str());
+    let live = |path| target.0.pinned_node(path);
+    let zxids = paths().map(|path| (path, live(path).map(|live| (live.image.mzxid.0, live.image.aversion))));
+    let current = fingerprint(Vec::from_iter(zxids));
+    if seen.is_some_and(|seen| seen != current) {
+        return Err(conflict(&format!("the subtree {path}")).into());
     }
-    Ok(Json(ImportJson { created: plan.created, changed: plan.changed, same: plan.same, warnings }))
+    let changes = paths().map(|path| ChangeJson::new(path, nodes.get(path), live(path))).collect();
+    if !dry_run && let Err(error) = copier.write(&plan).await {
+        let is_partial = target.0.has_written.load(Ordering::Relaxed);
+        let detail = format!("{}; a part of the import was written", error.detail);
+        return Err(if is_partial { Error::new(error.kind, detail) } else { error }.into());
+    }
+    Ok(Json(ImportJson {
+        created: plan.created,
+        changed: plan.changed,
+        same: plan.same,
+        warnings,
+        changes,
+        seen: current,
+    }))
 }
 
 fn describe(Warning { heading, paths, .. }: Warning<'_>) -> String {
@@ -139,11 +206,19 @@ fn describe(Warning { heading, paths, .. }: Warning<'_>) -> String {
 struct User {
     principal: Principal,
     mode: Mode,
+    /// The nodes that an import may write, as they were first read. So all passes plan the same writes.
+    pinned: BTreeMap<String, Option<(Node, bool)>>,
+    has_written: AtomicBool,
 }
 
 impl User {
     fn new(principal: Principal) -> User {
-        User { mode: Mode::Client { identities: principal.identities.clone() }, principal }
+        let mode = Mode::Client { identities: principal.identities.clone() };
+        User { principal, mode, pinned: BTreeMap::new(), has_written: AtomicBool::new(false) }
+    }
+
+    fn pinned_node(&self, path: &str) -> Option<&Node> {
+        self.pinned.get(path)?.as_ref().map(|(node, _)| node)
     }
 
     async fn read(&self, path: &str) -> Result<(Node, bool), Error> {
@@ -162,6 +237,9 @@ impl Reader for User {
     type Error = Error;
 
     async fn node(&self, path: &str) -> Result<Option<(Node, bool)>, Error> {
+        if let Some(pinned) = self.pinned.get(path) {
+            return Ok(pinned.clone());
+        }
         match self.read(path).await {
             Err(error) if error.kind == ErrorKind::NoAuth => Ok(Some((Node::denied(path.into()), false))),
             Err(error) if error.kind == ErrorKind::NoNode => Ok(None),
@@ -187,13 +265,23 @@ impl Writer<Error> for User {
         BatchLimits::Atomic
     }
 
-    fn submit(&self, operation: Operation) -> BoxFuture<'_, Result<Outcome, Error>> {
+    fn submit(&self, mut operation: Operation) -> BoxFuture<'_, Result<Outcome, Error>> {
+        // A copy only requires that a node was not replaced. The user has confirmed to overwrite one value of it.
+        if let Operation::Multi(parts) = &mut operation {
+            for part in parts {
+                if let MultiOperation::Guard(Guard::Created { path, .. }) = part
+                    && let Some(node) = self.pinned_node(path)
+                {
+                    *part = unchanged(node.path(), node.image.mzxid);
+                }
+            }
+        }
         async move {
             let writes = self.principal.coordinator().writes();
             let reply = writes.write(self.principal.identities.clone(), operation, None).await;
-            Ok(reply
-                .and_then(|reply| reply.result)
-                .map_or_else(Outcome::Rejected, |_| Outcome::Applied { skipped: 0 }))
+            let result = reply.and_then(|reply| reply.result);
+            self.has_written.fetch_or(result.is_ok(), Ordering::Relaxed);
+            Ok(result.map_or_else(Outcome::Rejected, |_| Outcome::Applied { skipped: 0 }))
         }
         .boxed()
     }

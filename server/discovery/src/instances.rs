@@ -11,6 +11,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{
     Entry, HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration, source,
 };
+use quorate_locks::Planned;
 
 use crate::resumption::has_history;
 use crate::writer::Writer;
@@ -107,28 +108,57 @@ impl Instances {
 
     /// Returns whether a drain may remove the instance after a window. Through Consul's API, a restarted process can
     /// look exactly like its predecessor, and would be removed in its place.
-    pub fn takes_drain_window(&self, service: &ServiceName, id: &str) -> bool {
+    fn takes_drain_window(&self, service: &ServiceName, id: &str) -> bool {
         let is_consuls =
             |entry: &Entry| entry.instance.alias().is_some() && source::of(&entry.instance).is_none();
         !self.writer.directory.service(service).entry(id).is_some_and(|entry| is_consuls(entry))
     }
 
-    /// Changes an instance's weight.
+    /// Changes an instance's weight, if its registration passes `check`.
     ///
     /// # Errors
-    /// `NoNode` if the instance is not registered; `BadArguments` if the weight is out of range.
-    pub async fn set_weight(
+    /// `NoNode` if the instance is not registered; `BadArguments` if the weight is out of range; that of `check`.
+    pub async fn set_weight_if(
         &self,
         service: &ServiceName,
         id: &str,
         weight: u32,
+        check: impl Fn(&Entry) -> Result<(), Error>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         let change = |entry: &ParsedEntry| {
+            check(entry)?;
             let instance = Instance { weight, ..entry.instance.clone() };
             plan::update(service, entry, &instance).map(Some)
         };
         self.writer.change_entry(service, id, identities, change).await
+    }
+
+    /// Like [`Instances::set_mode`], but only for a registration that passes `check`.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance is not registered; `BadArguments` or `TooLarge` if `reason` is invalid; that of `check`.
+    pub async fn set_mode_if(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        mode: Mode,
+        reason: &str,
+        check: impl Fn(&Entry) -> Result<(), Error>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let change = |entry: &ParsedEntry| {
+            check(entry)?;
+            self.plan_mode(service, entry, mode, reason)
+        };
+        self.writer.change_entry(service, id, identities, change).await
+    }
+
+    fn plan_mode(&self, service: &ServiceName, entry: &Entry, mode: Mode, reason: &str) -> Planned {
+        let mut instance = entry.instance.clone();
+        instance.set_mode(mode, reason);
+        let has_marker = self.writer.directory.maintenance_marker(service, &instance.id).is_some();
+        plan::change_mode(service, entry, &instance, has_marker).map(Some)
     }
 
     /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
@@ -157,12 +187,7 @@ impl Instances {
                  it without a window, and deregister it once it has stopped"
             )));
         }
-        let change = |entry: &ParsedEntry| {
-            let mut instance = entry.instance.clone();
-            instance.set_mode(mode, reason);
-            let has_marker = self.writer.directory.maintenance_marker(service, id).is_some();
-            plan::change_mode(service, entry, &instance, has_marker).map(Some)
-        };
+        let change = |entry: &ParsedEntry| self.plan_mode(service, entry, mode, reason);
         match self.writer.change_current_entry(service, id, identities, request, change).await {
             Err(error) if error.kind == ErrorKind::NoNode && mode == Mode::Serving => {
                 self.delete_maintenance_marker(service, id, request, identities).await?.ok_or(error)

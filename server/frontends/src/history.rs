@@ -39,6 +39,16 @@ pub struct Page {
 
 /// Returns one page of the changes that `identities` may read.
 pub async fn read(coordinator: &Coordinator, identities: &[Identity], query: Query<'_>) -> Page {
+    read_since(coordinator, identities, query, Zxid(0)).await
+}
+
+/// Like [`read`], but ends at the transaction `since`, which it omits.
+pub async fn read_since(
+    coordinator: &Coordinator,
+    identities: &[Identity],
+    query: Query<'_>,
+    since: Zxid,
+) -> Page {
     let is_selected = |path: &str| path == query.path || query.is_recursive && is_within(path, query.path);
     let began = Instant::now();
     let mut page = Page { next: query.before.or(Some(Position::after(Zxid(u64::MAX)))), ..Page::default() };
@@ -46,8 +56,8 @@ pub async fn read(coordinator: &Coordinator, identities: &[Identity], query: Que
     while let Some(position) = page.next.take() {
         coordinator.view().with_state(|state| {
             let Some((first, changes)) = state.changes_before(position, is_selected) else { return };
-            page.next = Some(first);
-            for mut change in changes.into_iter().rev() {
+            page.next = (first.zxid > since).then_some(first);
+            for mut change in changes.into_iter().rev().take_while(|change| change.position.zxid > since) {
                 let may_read = state.roles_permit_read(&change.path, identities)
                     && acl::permits(&change.acl, Permissions::READ, identities)
                     && !state.acl_hides_change(&change, identities);

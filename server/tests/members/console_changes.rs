@@ -1,21 +1,15 @@
 //! Tests writes and queries through the web console. A write is accepted only if it comes from the console's
-//! own origin, the caller has permission, and the request names the current version of the object that it
+//! own origin, the caller has permission, and the request names the current state of the object that it
 //! modifies.
-
-use std::time::Duration;
 
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::{Acl, AclEntry, AcquireRequest, CreateMode, Instance, RegisterRequest};
 use quorate_transport::security::AdminAccess;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::console::{Member, Response, start};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The headers that a browser sends with requests from the console's own script.
 const SAME_ORIGIN_HEADERS: &str = "Sec-Fetch-Site: same-origin\r\nX-Quorate-Console: 1\r\n";
 
@@ -28,6 +22,21 @@ impl Member {
 
     async fn change(&self, method: &str, path: &str, body: &str) -> Response {
         self.request_with(method, path, SAME_ORIGIN_HEADERS, body).await
+    }
+
+    async fn changed_zxid(&self, path: &str) -> Value {
+        self.get(&format!("/api/node?path={path}")).await.json()["stat"]["changed_zxid"].take()
+    }
+
+    async fn set(&self, path: &str, value: &str) {
+        let seen = self.changed_zxid(path).await;
+        self.change("PUT", &format!("/api/value?path={path}&seen={seen}"), value).await.json();
+    }
+
+    /// Previews a deletion, and returns the request that confirms it.
+    async fn deletion(&self, path: &str) -> String {
+        let preview = self.get(&format!("/api/deletion?path={path}")).await.json();
+        format!("/api/node?path={path}&seen={}", preview["seen"].as_str().expect("a fingerprint"))
     }
 }
 
@@ -65,16 +74,18 @@ async fn cross_site_requests_are_rejected() {
 }
 
 #[tokio::test]
-async fn changes_to_an_outdated_version_are_rejected() {
+async fn changes_to_an_outdated_node_are_rejected() {
     let member = open().await;
     assert_eq!(member.change("POST", "/api/node?path=/a", "one").await.status, 200);
-    // A write is no event stream, whatever its client accepts.
-    let headers = format!("{SAME_ORIGIN_HEADERS}Accept: text/event-stream\r\n");
-    assert_eq!(member.request_with("PUT", "/api/value?path=/a&version=0", &headers, "two").await.status, 200);
+    let (set, delete) =
+        (format!("/api/value?path=/a&seen={}", member.changed_zxid("/a").await), member.deletion("/a").await);
+    // The new node has the same version.
+    member.change("DELETE", &delete, "").await.json();
+    member.change("POST", "/api/node?path=/a", "two").await.json();
     for (method, path, word) in [
-        ("PUT", "/api/value?path=/a&version=0", "conflict with a concurrent change"),
+        ("PUT", set.as_str(), "conflict with a concurrent change"),
         ("POST", "/api/node?path=/a", "node /a already exists"),
-        ("DELETE", "/api/node?path=/a&version=0", "conflict with a concurrent change"),
+        ("DELETE", delete.as_str(), "conflict with a concurrent change"),
     ] {
         let response = member.change(method, path, "three").await;
         assert!(
@@ -85,10 +96,10 @@ async fn changes_to_an_outdated_version_are_rejected() {
         );
     }
     assert_eq!(member.get("/api/value?path=/a").await.body, "two");
+    let without_child = member.deletion("/a").await;
     member.change("POST", "/api/node?path=/a/b", "").await.json();
-    let full = member.change("DELETE", "/api/node?path=/a&version=1", "").await;
-    assert!(full.status == 409 && full.body.contains("children"), "{}", full.body);
-    member.change("DELETE", "/api/node?path=/a&version=1&whole=true", "").await.json();
+    assert_eq!(member.change("DELETE", &without_child, "").await.status, 409);
+    member.change("DELETE", &member.deletion("/a").await, "").await.json();
     assert_eq!(member.get("/api/node?path=/a").await.status, 404);
     let large = member.change("POST", "/api/node?path=/large", &"x".repeat(2 << 20)).await;
     assert!(large.status == 400 && large.body.contains("at most"), "{} {}", large.status, large.body);
@@ -129,7 +140,7 @@ async fn history_and_search_cover_a_subtree() {
     for path in ["/config", "/config/billing"] {
         member.change("POST", &format!("/api/node?path={path}"), "limit = 1").await.json();
     }
-    member.change("PUT", "/api/value?path=/config/billing&version=0", "limit = 2").await.json();
+    member.set("/config/billing", "limit = 2").await;
     member.change("POST", "/api/node?path=/config-other", "").await.json();
     let history = member.get("/api/history?path=/config").await.json();
     assert_eq!(text_of(&history["changes"], "path"), ["/config/billing", "/config/billing", "/config"]);
@@ -155,20 +166,17 @@ async fn a_subtree_survives_export_and_import() {
         member.change("POST", &format!("/api/node?path={path}"), value).await.json();
     }
     let file = member.get("/api/subtree?path=/a").await.body;
-    assert_eq!(
-        member.change("POST", "/api/subtree?path=/a", &file).await.json(),
-        json!({"created": 0, "changed": 0, "same": 3})
-    );
-    member.change("PUT", "/api/value?path=/a&version=0", "2").await.json();
-    member.change("DELETE", "/api/node?path=/a/b&version=0&whole=true", "").await.json();
-    let expected = json!({"created": 2, "changed": 1, "same": 0});
-    assert_eq!(member.change("POST", "/api/subtree?path=/a&look=true", &file).await.json(), expected);
+    let import = async |query: &str, file: &str| {
+        let counts = member.change("POST", &format!("/api/subtree?path=/a{query}"), file).await.json();
+        json!([counts["created"], counts["changed"], counts["same"]])
+    };
+    assert_eq!(import("", &file).await, json!([0, 0, 3]));
+    member.set("/a", "2").await;
+    member.change("DELETE", &member.deletion("/a/b").await, "").await.json();
+    assert_eq!(import("&look=true", &file).await, json!([2, 1, 0]));
     assert_eq!(member.get("/api/node?path=/a/b").await.status, 404, "a dry run must not create nodes");
     // Prepend a byte order mark, as some Windows editors do.
-    assert_eq!(
-        member.change("POST", "/api/subtree?path=/a", &format!("\u{feff}{file}")).await.json(),
-        expected
-    );
+    assert_eq!(import("", &format!("\u{feff}{file}")).await, json!([2, 1, 0]));
     assert_eq!(member.get("/api/subtree?path=/a").await.body, file);
     member.change("POST", "/api/subtree?path=/copy", &file).await.json();
     assert_eq!(member.get("/api/value?path=/copy/b").await.body, "ü \u{0}");
@@ -186,15 +194,15 @@ async fn a_subtree_survives_export_and_import() {
 #[tokio::test]
 async fn a_setting_can_be_rolled_back() {
     let member = open().await;
-    let put = async |revision: u32, value: &str| {
-        member.change("PUT", &format!("/api/setting?name=orders.timeout&revision={revision}"), value).await
+    let put = async |seen: &Value, value: &str| {
+        member.change("PUT", &format!("/api/setting?name=orders.timeout&seen={seen}"), value).await
     };
-    for (seen, value) in [(0, "1s"), (1, "2s")] {
-        put(seen, value).await.json();
-    }
-    assert_eq!(put(1, "3s").await.status, 409);
-    assert_eq!(put(0, "3s").await.status, 409);
-    member.change("POST", "/api/rollback?name=orders.timeout&revision=2&to=1", "").await.json();
+    let first = put(&json!(0), "1s").await.json()["zxid"].take();
+    let second = put(&first, "2s").await.json()["zxid"].take();
+    assert_eq!(put(&first, "3s").await.status, 409);
+    assert_eq!(put(&json!(0), "3s").await.status, 409);
+    let rollback = format!("/api/rollback?name=orders.timeout&seen={second}&to=1&to_seen={first}");
+    member.change("POST", &rollback, "").await.json();
     let revisions = member.get("/api/setting?name=orders.timeout").await.json();
     assert_eq!(text_of(&revisions["revisions"], "text"), ["1s", "2s", "1s"]);
     let all = member.get("/api/settings").await.json();
@@ -232,8 +240,8 @@ async fn instances_can_be_drained_and_keys_located() {
 
     member.change("PUT", &format!("/api/weight?{of}&instance=b&weight=7"), "").await.json();
     member.change("PUT", &format!("/api/mode?{of}&instance=a&mode=draining"), "").await.json();
-    let policy = |version: Value, balancing: &str| {
-        json!({"version": version, "balancing": balancing, "split": [["v1", 9], ["v2", 1]], "timeout_ms": 500, "is_zone_aware": true}).to_string()
+    let policy = |seen: Value, balancing: &str| {
+        json!({"seen": seen, "balancing": balancing, "timeout_ms": "500", "is_zone_aware": true}).to_string()
     };
     let set = async |policy: &str| {
         let path = format!("/api/policy?{of}");
@@ -246,9 +254,9 @@ async fn instances_can_be_drained_and_keys_located() {
             )
             .await
     };
-    set(&policy(Value::Null, "ring-hash")).await.json();
-    assert_eq!(set(&policy(Value::Null, "maglev")).await.status, 409);
-    assert_eq!(set(&policy(json!(0), "by-chance")).await.status, 400);
+    let seen = set(&policy(json!(0), "ring-hash")).await.json()["zxid"].take();
+    assert_eq!(set(&policy(json!(0), "maglev")).await.status, 409);
+    assert_eq!(set(&policy(seen, "by-chance")).await.status, 400);
     let now = service().await;
     assert_eq!(text_of(&now["instances"], "status"), ["draining", "passing", "passing"]);
     assert!(now["instances"][1]["weight"] == 7 && now["policy"]["balancing"] == "ring-hash", "{now}");
@@ -281,35 +289,4 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
     member.change("DELETE", &format!("/api/session?id={id}"), "").await.json();
     assert_eq!(member.get("/api/sessions").await.json()["count"], 0);
     assert_eq!(member.change("DELETE", "/api/session?id=12", "").await.status, 400);
-}
-
-/// Requests a console API route as server-sent events, as a browser's `EventSource` does, and checks that a
-/// new event arrives when the route's response changes.
-#[tokio::test]
-async fn an_event_stream_resends_a_response_when_it_changes() {
-    let member = open().await;
-    let follow = async |path: &str| {
-        let mut stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("the port is open");
-        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.expect("sent");
-        stream
-    };
-    let receive_next = async |stream: &mut TcpStream, expected: &str| {
-        let mut text_so_far = String::new();
-        while !text_so_far.contains(expected) {
-            let mut part = [0; 4096];
-            let length =
-                timeout(WAIT_TIMEOUT, stream.read(&mut part)).await.expect("no timeout").expect("open");
-            assert!(length > 0, "the stream ended: {text_so_far}");
-            text_so_far += &String::from_utf8_lossy(&part[..length]);
-        }
-        text_so_far
-    };
-    let mut stream = follow("/api/children?path=/").await;
-    let first = receive_next(&mut stream, "data: {").await;
-    assert!(first.contains("text/event-stream") && first.contains("content-security-policy"), "{first}");
-    member.change("POST", "/api/node?path=/new", "").await.json();
-    receive_next(&mut stream, "\"new\"").await;
-    let mut rejected = follow("/api/children?path=/nothing").await;
-    receive_next(&mut rejected, "HTTP/1.1 404").await;
 }

@@ -1,7 +1,5 @@
 //! Tests that revoking a role, user, password, token or certificate ends every kind of open stream.
 
-use std::io::Read;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -18,7 +16,7 @@ use tonic::{Code, Request, Status};
 
 use crate::permission_table::{Row, instance, message, of_web, rows};
 use crate::permissions::Encoded;
-use crate::shared_cluster::{SharedCluster, in_subtree, read_all};
+use crate::shared_cluster::{SharedCluster, in_subtree};
 use crate::support::{WAIT_TIMEOUT, Wire, read};
 use crate::zookeeper_permissions::{call, text};
 
@@ -60,7 +58,6 @@ struct Streams {
     /// Each gRPC call, and a task that reads its responses until it fails.
     calls: Vec<(String, JoinHandle<Status>)>,
     zookeeper: Wire,
-    console: Box<dyn Read + Send>,
 }
 
 #[tokio::test]
@@ -83,13 +80,12 @@ async fn revocation_ends_every_kind_of_stream() {
     ];
     cluster.run_as("ann", REVOCATIONS).await;
 
-    for (Streams { calls, mut zookeeper, console }, has_status) in ending {
+    for (Streams { calls, mut zookeeper }, has_status) in ending {
         for (name, ended) in calls {
             let status = end_of(&name, ended).await;
             assert!(!has_status || status.code() == Code::Unauthenticated, "{name}: {status:?}");
         }
         zookeeper.expect_end();
-        read_all(console);
     }
     // A session outlives a role, because each of its requests and events is authorized separately.
     for (name, ended) in demoted.calls.into_iter().filter(|(name, _)| name != SESSION) {
@@ -97,7 +93,6 @@ async fn revocation_ends_every_kind_of_stream() {
         assert!(matches!(status.code(), Code::Unavailable | Code::PermissionDenied), "{name}: {status:?}");
     }
     assert_eq!(call(&mut demoted.zookeeper, GET_DATA, &read("/retail", false)).error, NO_AUTH);
-    read_all(demoted.console);
 
     assert_eq!(call(&mut kept.zookeeper, GET_DATA, &read("/retail", false)).error, 0);
     for (name, ended) in kept.calls {
@@ -138,12 +133,7 @@ async fn open(
             0
         );
     }
-    let headers = format!("Accept: text/event-stream\r\nAuthorization: {header}\r\n");
-    let mut console = cluster.console(client, "GET /api/node?path=/retail", &headers, "");
-    let mut status = [0; 12];
-    console.read_exact(&mut status).expect("a response");
-    assert_eq!(&status, b"HTTP/1.1 200");
-    Streams { calls, zookeeper, console: Box::new(console) }
+    Streams { calls, zookeeper }
 }
 
 /// Returns a sample request for every gRPC method whose calls stay open. The `Registry/Keep` request

@@ -59,11 +59,11 @@ enum Outcome {
 /// The query string that the test appends to requests to the web console. It refers to the data of the team
 /// `shop`. All routes can share it, because each ignores the parameters that it does not take.
 const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode=draining&weight=2&key=a&text=e\
-                     &version=0&name=shop.key&revision=1&to=1&id=0x1";
+                     &seen=1&name=shop.key&to=1&to_seen=1&id=0x1";
 
 /// Every route of the web console, as (method and path, request body, expected outcome for a caller from
 /// another team).
-const CONSOLE_ROUTES: [(&str, &str, Outcome); 40] = [
+const CONSOLE_ROUTES: [(&str, &str, Outcome); 41] = [
     ("GET /api/me", "", Filtered),
     ("POST /api/login", "shop:guessed", Filtered),
     ("DELETE /api/login", "", Filtered),
@@ -75,6 +75,7 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 40] = [
     ("GET /api/children", "", Denied),
     ("GET /api/node", "", Denied),
     ("POST /api/node", "x", Denied),
+    ("GET /api/deletion", "", Denied),
     ("DELETE /api/node", "", Denied),
     ("GET /api/value", "", Denied),
     ("PUT /api/value", "x", Denied),

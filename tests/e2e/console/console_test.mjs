@@ -156,14 +156,8 @@ async function checkPages(browser) {
   for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.* ago/s);
   await screenshot("sessions");
   const writer = start("sh", "-c", 'while "$0" set "$1" "$2"; do :; done', QUORATE, `/${XSS_PAYLOAD}`, XSS_PAYLOAD);
-  await open("activity", "there was no leader at startup", "Measure again");
-  const busy = page.getByRole("cell", { name: `/${XSS_PAYLOAD}` });
-  // A slow machine may start no command within one sample.
-  for (let samples = 1; !(await busy.isVisible()); samples++) {
-    assert.ok(samples < 15, "the busy path is listed");
-    await page.getByRole("button", { name: "Measure again" }).click();
-    await page.getByRole("button", { name: "Measure again" }).waitFor();
-  }
+  await open("activity", "there was no leader at startup");
+  await page.getByRole("cell", { name: `/${XSS_PAYLOAD}` }).waitFor();
   writer.kill("SIGKILL");
   assert.notEqual(await page.locator("#cluster-name").textContent(), "");
   await screenshot("activity");
@@ -187,19 +181,21 @@ async function checkPages(browser) {
 /** Finishes the upgrade of a cluster from an earlier release. The request is rejected until the user is granted the admin role. */
 async function upgrade(browser) {
   const grant = (role) => quorate(["--endpoints", OLD_ADMIN, "--timeout", "60s", "role", "grant", role, "ip:127.0.0.1"]);
-  const page = await browser.newPage();
+  const page = await (await browser.newContext()).newPage();
   await page.goto(`http://${OLD_CONSOLE}/`);
+  await page.getByRole("heading", { name: "Log in" }).waitFor();
+  await page.getByRole("link", { name: "Cluster" }).click();
   await page.getByText("this operation needs the role reader").waitFor();
   await page.getByText("You are ip:127.0.0.1").waitFor();
   grant("reader");
-  await page.reload();
+  await page.getByText("members are reachable").waitFor();
   if (!JSON.parse(process.env.CAN_UPGRADE)) return page.close();
   const dialog = page.getByRole("dialog");
   const finish = async () => {
     await page.getByRole("button", { name: "Upgrade cluster version" }).click();
     await dialog.getByRole("button", { name: "Upgrade" }).click();
   };
-  await finish();
+  await page.getByRole("button", { name: "Upgrade cluster version" }).click();
   await dialog.locator(".error", { hasText: "this operation needs the role admin" }).waitFor();
   await page.keyboard.press("Escape");
   grant("admin");
@@ -217,9 +213,9 @@ async function change(page, open, screenshot) {
   const value = (path) => quorate(["get", path]).trim();
 
   // A concurrent write makes the first save fail, even after the page behind the dialog has shown the new value.
-  // The second attempt starts from the new value.
   await open("tree/config/plain", "one");
   await press("Edit value");
+  await dialog.getByLabel("New value").waitFor();
   quorate(["set", "/config/plain", "two"]);
   await page.locator("pre", { hasText: "two" }).waitFor();
   await dialog.getByLabel("New value").fill("three");
@@ -227,12 +223,6 @@ async function change(page, open, screenshot) {
   await press("Save");
   await dialog.getByText("conflict with a concurrent change").waitFor();
   await screenshot("change");
-  await page.keyboard.press("Escape");
-  await done();
-  await page.reload();
-  await page.locator("pre", { hasText: "two" }).first().waitFor();
-  await press("Edit value");
-  await dialog.getByLabel("New value").fill("three");
   await press("Save");
   await done();
   assert.equal(value("/config/plain"), "three");
@@ -271,7 +261,7 @@ async function change(page, open, screenshot) {
 
   // Importing an export restores a node that was deleted in between.
   await open("tree/config", "children");
-  const [saved] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Export" }).click()]);
+  const [saved] = await Promise.all([page.waitForEvent("download"), page.getByRole("button", { name: "Export" }).click()]);
   quorate(["delete", "/config/plain"]);
   await press("Import");
   await dialog.getByLabel("File").setInputFiles(await saved.path());

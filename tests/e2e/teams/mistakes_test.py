@@ -49,7 +49,7 @@ def test_no_delete_copy_or_import_changes_access(shared, stack):
     with pytest.raises(KazooException):
         host.kazoo.delete("/quorate", recursive=True)
     with pytest.raises(RefusedError, match="access policy"):
-        host.http("console", "DELETE", f"/api/node?path={POLICY}&version=0")
+        host.http("console", "DELETE", f"/api/node?path={POLICY}&seen=0")
     assert shared.root.run("export", "file", "-", "--path=/quorate/roles", "--no-counters") == before
 
 

@@ -9,8 +9,10 @@
 //! Any client may have written a value, so its size and depth are limited. Decoded text can have control characters,
 //! which the caller must escape.
 
+mod field;
 mod json;
 mod protobuf;
+mod query;
 mod search;
 mod wrappers;
 
@@ -22,7 +24,9 @@ use quorate_core::text::human::hex;
 use quorate_core::text::{self, escape_bytes};
 use thiserror::Error;
 
+pub use self::field::Field;
 pub use self::json::Json;
+pub use self::query::{Condition, Query};
 pub use self::search::{Gap, Searched};
 
 /// The limit on decompressed bytes for a caller that has the machine to itself.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quorate_core::registry::exclusion::{Candidate, Exclusion};
+use quorate_core::registry::exclusion::{Candidate, Exclusion, is_routed};
+use quorate_core::registry::routes::Route;
 use quorate_core::registry::source::SOURCE_KEY;
 use quorate_core::registry::{Alias, Instance, InstanceState, ServiceName};
 use quorate_proto::v1;
@@ -57,11 +58,16 @@ struct ServiceJson {
     warnings: Vec<v1::OwnershipWarning>,
 }
 
-fn candidate(instance: &InstanceJson, v1::Policy { port, split, .. }: &v1::Policy) -> Candidate {
+fn candidate(
+    instance: &InstanceJson,
+    v1::Policy { port, split, .. }: &v1::Policy,
+    routes: &[Route],
+) -> Candidate {
     Candidate {
         is_usable: instance.is_usable(),
         has_port: port.is_empty() || instance.ports.contains_key(port),
         is_stale: instance.stale,
+        is_routed: is_routed(routes, &instance.version),
         is_in_split: split.is_empty()
             || split.iter().any(|part| part.weight > 0 && part.version == instance.version),
     }
@@ -198,12 +204,14 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     for instance in &mut instances {
         instance.traffic = Some(response.traffic.get(&instance.id).copied().unwrap_or(0.0));
     }
-    let policy = response.policy.unwrap_or_default();
+    let mut policy = response.policy.unwrap_or_default();
+    let routes: Vec<Route> = policy.routes.take().map(Vec::from).unwrap_or_default();
     let receivers = instances.iter().filter(|instance| instance.traffic > Some(0.0));
-    let exclusion =
-        Exclusion::beside(&receivers.map(|instance| candidate(instance, &policy)).collect::<Vec<_>>());
+    let exclusion = Exclusion::beside(
+        &receivers.map(|instance| candidate(instance, &policy, &routes)).collect::<Vec<_>>(),
+    );
     for instance in instances.iter_mut().filter(|instance| shows_traffic && instance.traffic == Some(0.0)) {
-        instance.excluded_by = Some(exclusion(candidate(instance, &policy)));
+        instance.excluded_by = Some(exclusion(candidate(instance, &policy, &routes)));
     }
     // The member leaves out an instance whose own ACL hides it. A caller need not be allowed to list the nodes.
     let _ = crate::commands::ls::readable_below(context, &service.instances_path(), false).await;

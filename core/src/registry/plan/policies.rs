@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{CONFLICTS, Plan};
 use crate::error::{Error, ErrorKind};
-use crate::operations::command::{MultiOperation, Operation};
+use crate::id::Zxid;
+use crate::operations::command::{Guard, MultiOperation, Operation};
 use crate::registry::routes::{self, PolicyChild, Route};
 use crate::registry::{KeyOptions, Policy, ServiceIdentity, ServiceName, identity};
 
@@ -53,6 +54,9 @@ pub enum Expected {
     Absent,
     /// This version. Otherwise the transaction fails with `BadVersion` or `NoNode`.
     Version(i32),
+    /// The one that this transaction wrote. Otherwise the transaction fails with `GuardFailed`. Unlike a version, this
+    /// notices a policy that was removed and set again.
+    Modified(Zxid),
 }
 
 /// Plans to store a valid `policy` with its valid `parts`. `exists` tells which of their nodes were found.
@@ -63,7 +67,7 @@ pub fn set_policy(
     expected: Expected,
     exists: impl Fn(&str) -> bool,
 ) -> Plan {
-    let replace = |version| replacement(service, policy.encode(), version, parts, &exists);
+    let replace = |version| transaction(replacement(service, policy.encode(), version, parts, &exists));
     let create = || transaction(routes::creation(service, policy.encode(), &parts.children(service)));
     let with_parents = |plan| Plan { parents: service.parents(), ..plan };
     match (expected, exists(&service.policy_path())) {
@@ -75,6 +79,12 @@ pub fn set_policy(
             Plan::new(replace(version), &[ErrorKind::NoNode, ErrorKind::NodeExists])
         }
         (Expected::Version(version), false) => Plan::new(replace(version), &[ErrorKind::NodeExists]),
+        (Expected::Modified(zxid), _) => {
+            let mut operations = replacement(service, policy.encode(), -1, parts, &exists);
+            operations
+                .insert(0, MultiOperation::Guard(Guard::Modified { path: service.policy_path(), zxid }));
+            Plan::new(Operation::Multi(operations), &[ErrorKind::NoNode, ErrorKind::NodeExists])
+        }
     }
 }
 
@@ -87,7 +97,9 @@ pub fn set_policy_parts(
     exists: impl Fn(&str) -> bool,
 ) -> Plan {
     match stored {
-        Some((data, version)) => Plan::new(replacement(service, data, version, parts, exists), CONFLICTS),
+        Some((data, version)) => {
+            Plan::new(transaction(replacement(service, data, version, parts, exists)), CONFLICTS)
+        }
         None => set_policy(service, &Policy::default(), parts, Expected::Any, |_| false),
     }
 }
@@ -108,7 +120,7 @@ fn replacement(
     version: i32,
     parts: &PolicyParts,
     exists: impl Fn(&str) -> bool,
-) -> Operation {
+) -> Vec<MultiOperation> {
     let mut operations =
         vec![MultiOperation::SetData { path: service.policy_path(), data: Some(policy), version }];
     for (path, data) in parts.children(service) {
@@ -119,7 +131,7 @@ fn replacement(
             (None, false) => continue,
         });
     }
-    transaction(operations)
+    operations
 }
 
 /// Uses a multi only for several operations, so that the audit log shows a plain write as one.

@@ -1,40 +1,54 @@
-// The current user's identities and the Account page (`#/you`), which has the login form.
+// The current user: the name in the header, the login form, and the Account page (`#/you`).
 
-import { button, change, get, make, section } from "./common.js";
+import { button, failure, field, form, section, title } from "./common.js";
+import { act, report } from "./dialog.js";
+import { change, refresh, update } from "./live.js";
+import { make } from "./view.js";
 
 /** The last response of `/api/me`. Pages hide their write actions unless `may_write` is set. */
-export const me = { names: [], may_write: false, may_log_in: false, cluster_name: "" };
+export const me = { names: [], may_write: false, may_log_in: false, cluster_name: "", is_logged_in: false, login_ended: null, is_reader: false, is_operator: false, stale: null };
+let loginError = null;
 
-export async function loadIdentity() {
-  Object.assign(me, await get("me"));
+/** Returns the identity from the user's login or certificate, without a password's digest. */
+export function userName() {
+  const name = me.names.findLast((name) => /^(user|token|jwt|digest):/.test(name)) ?? me.names.find((name) => /^(?!ip:|super:)/.test(name));
+  return name?.replace(/^(digest:[^:]*):.*/, "$1");
 }
 
-export async function you({ part, title }) {
-  await loadIdentity();
+const logOut = () => act("Log out", async () => {
+  await change("DELETE", "login");
+  return "You are logged out.";
+});
+
+export function account() {
+  return make("div", { class: "account" }, make("a", { href: "#/you", class: "user-text" }, userName() ?? "Log in"), me.is_logged_in && button("Log out", logOut));
+}
+
+export function you() {
   const names = me.names.map((name) => make("li", { class: "user-text mono" }, name));
   const rights = me.may_write ? "Writes are enabled, subject to your ACL permissions and roles." : "This console is read-only. Set console_writes = true in the member's configuration to allow writes.";
-  part.replaceChildren(title("Account"), section("Your identities", make("ul", null, names), make("p", { class: "dim" }, rights)), section("Log in", me.may_log_in ? form() : make("p", null, "Password login requires HTTPS or a connection from localhost.")));
+  return [title("Account"), section("Your identities", make("ul", null, names), make("p", { class: "dim" }, rights)), !me.is_logged_in && loginForm()];
 }
 
-function form() {
-  const name = make("input", { id: "name", autocomplete: "username", spellcheck: "false", required: "" });
-  const password = make("input", { id: "password", type: "password", autocomplete: "current-password", required: "" });
-  const errorText = make("p", { class: "user-text error", role: "alert", hidden: "" });
-  const field = (text, input) => make("span", { class: "named" }, make("label", { for: input.id }, text), input);
-  const made = make("form", null, field("Name", name), field("Password", password), make("button", { class: "main" }, "Log in"));
-  const reload = async (act) => {
-    try {
-      await act();
-      location.reload();
-    } catch (error) {
-      errorText.textContent = error.message;
-      errorText.hidden = false;
-    }
+/** Renders the login in place of a page. */
+export function logIn(reason) {
+  const leave = me.login_ended === null ? make("a", { href: "#/tree/" }, "Continue without a login") : button("Continue without a login", logOut);
+  return make("div", { key: "login" }, title("Log in"), make("p", { class: "user-text", role: "alert" }, reason), loginForm(), leave);
+}
+
+/** Renders a page's error. A user who is denied and has no identity yet can log in on the spot. */
+export const denial = (error) => make("div", null, failure(error), error.status === 403 && userName() === undefined && loginForm());
+
+function loginForm() {
+  if (!me.may_log_in) return section(null, make("p", null, "A login requires HTTPS or a connection from localhost."));
+  const submit = async ({ name, password }) => {
+    loginError = await change("POST", "login", {}, name === "" ? password : `${name}:${password}`).then(() => null, (error) => error);
+    if (loginError !== null) return update();
+    report("You are logged in.");
+    refresh();
   };
-  made.addEventListener("submit", (event) => {
-    event.preventDefault();
-    reload(() => change("POST", "login", {}, `${name.value}:${password.value}`));
-  });
-  const leave = button("Log out", () => reload(() => change("DELETE", "login")));
-  return make("div", null, made, errorText, make("p", { class: "dim" }, "Enter a user's name and password, or a token as the password. Any other name logs you in with a ZooKeeper digest, whose password cannot be verified."), leave);
+  return section(null,
+    form(submit, field("Name", { name: "name", autocomplete: "username" }), field("Password or token", { name: "password", type: "password", autocomplete: "current-password", required: "" }), make("button", { class: "main" }, "Log in")),
+    loginError && failure(loginError),
+    make("p", { class: "dim" }, "A token needs no name. A name that is no user's logs you in with a ZooKeeper digest, whose password cannot be verified."));
 }

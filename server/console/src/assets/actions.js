@@ -1,83 +1,117 @@
 // The actions on a node: edit, create, delete, export and import.
 
-import { address, button, change, childPath, confirm, count, get, make, nodeAddress } from "./common.js";
+import { button, childPath, count, field, nodeAddress, table, userText } from "./common.js";
+import { act, ask } from "./dialog.js";
 import { edit } from "./editor.js";
 import { me } from "./account.js";
+import { change, get, request } from "./live.js";
+import { loadNode } from "./value.js";
+import { make } from "./view.js";
 
-/**
- * Renders the action buttons. `current` returns the node as it is displayed, and `reload` renders it again. A dialog keeps
- * the version with which it opened, so that a live update cannot hide a conflict.
- */
-export function actions(path, current, reload) {
-  const set = async () => {
-    const { stat, value } = current();
-    if (await edit(path, value.text, (next) => change("PUT", "value", { path, version: stat.version }, next))) await reload();
-  };
-  const add = async () => {
-    const name = make("input", { "aria-label": "Name", placeholder: "name", required: "", spellcheck: "false" });
-    const value = make("textarea", { "aria-label": "Value", rows: "8", spellcheck: "false" });
-    const create = () => change("POST", "node", { path: childPath(path, name.value) }, value.value);
-    if (await confirm(`New node under ${path}`, "Create", create, name, value)) await reload();
-  };
-  const remove = async () => {
-    const { version, children } = current().stat;
-    const whole = children > 0;
-    const what = make("p", null, whole ? `This also deletes ${count(children)} ${children === 1 ? "child" : "children"} and all descendants.` : "This deletes the node and its value.");
-    const request = () => change("DELETE", "node", { path, version, whole });
-    if (await confirm(`Delete ${path}`, "Delete", request, what)) location.hash = nodeAddress(path.slice(0, path.lastIndexOf("/")) || "/");
-  };
-  const save = make("a", { href: address("subtree", { path }), download: "subtree.json" }, "Export");
-  const omitted = make("div", { role: "status" });
-  // The download cannot show what the file lacks, so a dry run does.
-  save.addEventListener("click", async () => {
-    const { warnings } = await get("subtree", { path, look: true }).catch((error) => ({ warnings: [error.message] }));
-    omitted.replaceChildren(...paragraphs(warnings));
-  });
-  const editButton = button("Edit value", set);
+export function actions(path, node) {
+  const save = ({ seen }, text) => change("PUT", "value", { path, seen }, text);
   const writes = me.may_write && [
-    editButton,
-    button("New node", add),
-    path !== "/" && button("Delete", remove),
-    button("Import", () => importFile(path, reload)),
-  ];
-  const update = () => {
     // The editor cannot represent binary data.
-    editButton.hidden = current().value.text === null;
-  };
-  return { element: make("div", { class: "views" }, writes, save, omitted), update };
+    node.text !== null && button("Edit value", () => edit(path, (_, previous) => loadNode(path, previous), save)),
+    button("New node", () => create(path)),
+    path !== "/" && button("Delete", () => remove(path)),
+    button("Import", () => importFile(path)),
+  ];
+  return make("div", { class: "views" }, writes, button("Export", () => exportFile(path)));
 }
 
-/**
- * Renders the warnings of an export or an import.
- * @param {string[]} warnings
- */
-function paragraphs(warnings) {
-  return warnings.map((warning) => make("p", { class: "user-text error" }, `Warning: ${warning}`));
-}
-
-/** Shows the import dialog, which previews the changes with a dry run. */
-function importFile(path, reload) {
-  const file = make("input", { type: "file", accept: "application/json", "aria-label": "File" });
-  const summary = make("p", null, "Choose a JSON file created with Export.");
-  const losses = make("div", { role: "status" });
-  let chosen = null;
-  file.addEventListener("change", async () => {
-    try {
-      losses.replaceChildren();
-      // Send the bytes, because the member also reads files that an editor has saved as UTF-16.
-      const bytes = await file.files[0].arrayBuffer();
-      const { created, changed, same, warnings = [] } = await (await change("POST", "subtree", { path, look: true }, bytes)).json();
-      losses.replaceChildren(...paragraphs(warnings));
-      summary.textContent = `Nodes: ${count(created)} to create, ${count(changed)} to update, ${count(same)} unchanged.`;
-      chosen = bytes;
-    } catch (error) {
-      summary.textContent = error.message;
-      chosen = null;
-    }
+function create(path) {
+  ask({
+    title: `New node under ${path}`,
+    label: "Create",
+    body: () => [field("Name", { name: "name" }), make("textarea", { name: "value", "aria-label": "Value", rows: "8", spellcheck: "false" })],
+    submit: async (_, { name, value }) => {
+      if (!name) throw new Error("The name is empty.");
+      await change("POST", "node", { path: childPath(path, name) }, value ?? "");
+    },
+    done: ({ name }) => `Created ${childPath(path, name)}.`,
   });
-  const submit = async () => {
-    if (chosen === null) throw new Error("Choose a file first.");
-    await change("POST", "subtree", { path }, chosen);
+}
+
+const scrolling = (label, content) => make("div", { class: "scrolling", tabindex: "0", role: "group", "aria-label": label }, content);
+
+function remove(path) {
+  const columns = [["Node", ([path]) => userText(path)], ["ACL", ([, acl]) => userText(acl ?? "You may not read this node.")]];
+  ask({
+    title: `Delete ${path}`,
+    label: "Delete",
+    isDeletion: true,
+    isScan: true,
+    load: async () => {
+      const { nodes, seen } = await get("deletion", { path });
+      return { seen, length: nodes.length, list: scrolling("Nodes to delete", table(columns, nodes, "short")) };
+    },
+    body: ({ length, list }) => [make("p", null, length === 1 ? "This deletes one node and its value." : `This deletes ${count(length)} nodes and their values.`), list],
+    submit: ({ seen }) => change("DELETE", "node", { path, seen }),
+    done: () => {
+      location.hash = nodeAddress(path.slice(0, path.lastIndexOf("/")) || "/");
+      return `Deleted ${path}.`;
+    },
+  });
+}
+
+const lastName = (path) => path.slice(path.lastIndexOf("/") + 1);
+
+function exportFile(path) {
+  act(`Export ${path}`, async () => {
+    const { nodes, warnings } = await get("subtree", { path, look: true });
+    // The file names its root, so that an import can propose to put it back.
+    const file = new Blob([`{"root": ${JSON.stringify(path)}, `, (await request("subtree", { path }, {})).slice(1)], { type: "application/json" });
+    const link = Object.assign(document.createElement("a"), { href: URL.createObjectURL(file), download: `${lastName(path) || "root"}.json` });
+    link.click();
+    URL.revokeObjectURL(link.href);
+    return [`Exported ${path}: ${count(nodes)} ${nodes === 1 ? "node" : "nodes"}.`, ...warnings.map((warning) => `Warning: ${warning}`)].join("\n");
+  });
+}
+
+/** Proposes where the root of a file goes, if the user imports it at the node `path`. Without a basis, the user must say. */
+function proposedTarget(path, bytes) {
+  try {
+    const { root } = JSON.parse(new TextDecoder().decode(bytes));
+    if (root.startsWith(childPath(path, ""))) return root;
+    if (root === "/") return "";
+    return lastName(root) === lastName(path) ? path : childPath(path, lastName(root));
+  } catch {
+    return "";
+  }
+}
+
+function importFile(path) {
+  const effect = ({ is_new: isNew, replaces_value: value, replaces_acl: acl }) => {
+    return isNew ? "create" : userText([value && "overwrite the value", acl && `replace the ACL ${acl[0]} with ${acl[1]}`].filter(Boolean).join(", and ") || "overwrite");
   };
-  confirm(`Import under ${path}`, "Import", submit, file, summary, losses).then((isDone) => isDone && reload());
+  let target = "";
+  ask({
+    title: `Import under ${path}`,
+    label: "Import",
+    isScan: true,
+    followsDraft: true,
+    load: async (draft) => {
+      // Send the bytes, because the member also reads files that an editor has saved as UTF-16.
+      const bytes = await draft.file?.arrayBuffer?.();
+      const chosen = (target = draft.target ?? proposedTarget(path, bytes));
+      if (!bytes || chosen === "") return {};
+      const plan = await change("POST", "subtree", { path: chosen, look: true }, bytes);
+      const changes = plan.changes.toSorted((one, other) => one.is_new - other.is_new);
+      return { ...plan, bytes, path: chosen, list: changes.length > 0 && scrolling("Nodes to write", table([["Node", ({ path }) => userText(path)], ["Change", effect]], changes, "short")) };
+    },
+    body: (plan, draft) => [
+      field("File", { name: "file", type: "file", accept: "application/json" }),
+      field("Path of the subtree's root", { name: "target", value: draft.target ?? target, placeholder: childPath(path, "name") }),
+      plan.seen && make("p", { role: "status" }, `Nodes: ${count(plan.created)} to create, ${count(plan.changed)} to update, ${count(plan.same)} unchanged.`),
+      plan.list,
+      plan.warnings?.map((warning) => make("p", { class: "user-text notice warn" }, `Warning: ${warning}`)),
+    ],
+    submit: async ({ path, seen, bytes }) => {
+      if (!seen) throw new Error("Choose a file and the path of its root, and check the preview.");
+      await change("POST", "subtree", { path, seen }, bytes);
+    },
+    isDone: ({ changes }) => changes?.length === 0,
+    done: () => `Imported ${target}.`,
+  });
 }

@@ -1,6 +1,9 @@
 // The Activity page: the busiest clients and paths, and a timeline of the cluster's events.
 
-import { button, count, formatTime, get, make, section, size, table } from "./common.js";
+import { count, field, form, formatTime, loaded, navigate, section, size, table, title } from "./common.js";
+import { denial, me } from "./account.js";
+import { read } from "./live.js";
+import { make } from "./view.js";
 
 /** @typedef {{name: string, reads: number, writes: number, bytes: number, events: number}} Load */
 /** @typedef {{duration_ms: number, clients: Load[], sessions: Load[], paths: Load[], missing_members: number[]}} Top */
@@ -9,39 +12,30 @@ import { button, count, formatTime, get, make, section, size, table } from "./co
 const LOAD_ROWS_MAX = 15;
 const EVENT_ROWS_MAX = 200;
 
-/**
- * Renders the page.
- * @param {{part: HTMLElement, title: (text: string) => HTMLElement, signal: AbortSignal}} page
- */
-export async function activity({ part, title, signal }) {
-  const load = make("div");
-  const measure = async () => {
-    load.replaceChildren(make("p", { class: "dim" }, "Measuring…"));
-    /** @type {Top} */
-    const top = await get("top", {}, signal);
-    const isIdle = top.clients.length === 0;
-    const tables = isIdle ? make("p", null, "There were no requests.") : [loadTable("Client", top.clients, top), loadTable("Session", top.sessions, top), loadTable("Path", top.paths, top)];
-    load.replaceChildren(make("div", null, tables, missingNote(top.missing_members), button("Measure again", measure, null)));
-  };
+/** @param {{query: {depth?: string}}} page */
+export function activity({ query: { depth = "4" } }) {
+  /** @param {Top} top */
+  const load = (top) => [
+    top.clients.length === 0 ? make("p", null, "There were no requests.") : [loadTable("Client", top.clients, top), loadTable("Session", top.sessions, top), loadTable("Path", top.paths, top)],
+    missingNote(top.missing_members),
+  ];
+  const choice = field("Names of a path", { name: "depth", value: depth, onchange: (/** @type {any} */ event) => event.target.form.requestSubmit() }, ["1", "2", "3", "4", "6", "8", "32"]);
   // A team may see its own load, but not the cluster's events.
-  const events = await timeline(signal).catch((/** @type {Error} */ error) => make("p", { class: "user-text dim" }, error.message));
-  part.replaceChildren(title("Activity"), section("Load per second", load), section("Events", events));
-  await measure();
+  const events = me.is_operator ? loaded(read("events"), timeline) : make("p", { class: "dim" }, "The cluster's events need the role operator.");
+  return [title("Activity"), section("Load per second", form(navigate, choice), loaded(read("top", { depth }), load, denial)), section("Events", events)];
 }
 
 /**
- * Fetches and renders the cluster's events, newest first.
- * @param {AbortSignal} signal
+ * Renders the cluster's events, newest first.
+ * @param {{events: ClusterEvent[], missing_members: number[]}} response
  */
-async function timeline(signal) {
-  /** @type {{events: ClusterEvent[], missing_members: number[]}} */
-  const { events, missing_members: missing } = await get("events", {}, signal);
+function timeline({ events, missing_members: missing }) {
   const columns = [
     ["Time", (/** @type {ClusterEvent} */ event) => formatTime(event.time_ms)],
     ["Event", (/** @type {ClusterEvent} */ event) => make("span", { class: "user-text" }, event.message), "prose"],
     ["Seen by", (/** @type {ClusterEvent} */ event) => event.reporters.join(", ")],
   ];
-  return [table(columns, events.slice(-EVENT_ROWS_MAX).reverse()), omittedNote(events.length - EVENT_ROWS_MAX, "cluster events"), missingNote(missing)];
+  return [table(columns, events.slice(-EVENT_ROWS_MAX).reverse(), "wide", (/** @type {ClusterEvent} */ event) => `${event.time_ms} ${event.message}`), omittedNote(events.length - EVENT_ROWS_MAX, "cluster events"), missingNote(missing)];
 }
 
 /**

@@ -1,6 +1,6 @@
 // The loaded children of one expanded node: a contiguous range of names, which grows one page at a time.
 
-import { get, isRejection } from "./common.js";
+import { get, isRejection } from "./live.js";
 
 /**
  * @typedef {object} Stat
@@ -29,12 +29,10 @@ export class Branch {
   /**
    * @param {string} path
    * @param {string} start The range begins at this name, or at the first child if it is empty.
-   * @param {AbortSignal} signal
    */
-  constructor(path, start, signal) {
+  constructor(path, start) {
     this.path = path;
     this.start = start;
-    this.signal = signal;
   }
 
   /** @param {string} name */
@@ -82,7 +80,7 @@ export class Branch {
   async #pageAt(index) {
     const after = this.children.slice(0, index).at(-1)?.name ?? cursorBefore(this.start);
     try {
-      const page = await get("children", { path: this.path, after }, this.signal);
+      const page = await get("children", { path: this.path, after });
       this.error = null;
       return page;
     } catch (error) {

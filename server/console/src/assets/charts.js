@@ -1,6 +1,6 @@
 // Line charts of recent samples. The axis labels are HTML, so they keep their size when the plot is stretched.
 
-import { make } from "./common.js";
+import { make } from "./view.js";
 
 /** @typedef {{time: number, value: number | null}} Point `time` is in milliseconds, and a null value is a gap. */
 
@@ -33,8 +33,8 @@ export function chart(title, points, unit) {
   });
 
   const description = `${title}: ${latest}${peakText} in the last ${minutes} minutes`;
-  const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": description });
-  plot.append(svg("path", { class: "grid", d: "M0 0H100M0 50H100M0 100H100M0 0V100M50 0V100M100 0V100" }), svg("path", { class: "line", d: steps.join("") }));
+  const plot = make("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": description },
+    make("path", { class: "grid", d: "M0 0H100M0 50H100M0 100H100M0 0V100M50 0V100M100 0V100" }), make("path", { class: "line", d: steps.join("") }));
   return make("figure", null,
     make("figcaption", null, make("div", null, title), make("strong", null, latest), make("span", { class: "dim" }, peakText)),
     axis("value-axis", [top, top / 2, 0].map(format)),
@@ -58,14 +58,4 @@ function axisMaximum(peak) {
  */
 function axis(kind, labels) {
   return make("div", { class: kind, "aria-hidden": "true" }, labels.map((label) => make("span", null, label)));
-}
-
-/**
- * @param {string} name
- * @param {Record<string, string>} attributes
- */
-function svg(name, attributes) {
-  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
-  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
-  return element;
 }

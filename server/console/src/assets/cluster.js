@@ -1,37 +1,21 @@
 // The Cluster page: the leader, each member's state and lag, and health findings.
 
-import { button, change, chip, confirm, count, definitionList, duration, follow, formatTime, get, make, pause, redraw, section, size, table } from "./common.js";
+import { button, chip, count, definitionList, duration, formatTime, loaded, section, size, table, title } from "./common.js";
 import { chart } from "./charts.js";
-import { me } from "./account.js";
+import { denial, me } from "./account.js";
+import { ask } from "./dialog.js";
+import { change, get, read } from "./live.js";
+import { make } from "./view.js";
 
-/** The interval between chart updates, in milliseconds. */
-const SAMPLE_INTERVAL = 5000;
 const KINDS = { critical: "bad", warning: "warn", note: "" };
 const STATES = { up: ["up", "good"], impaired: ["impaired", "warn"], stale: ["stale", "bad"], unreachable: ["unreachable", "bad"], removed: ["removed", "bad"] };
 
-export async function cluster({ part, title, signal }) {
-  let last = null;
-  let samples = [];
-  let drawn = () => {};
-  const sample = async () => {
-    while (!signal.aborted) {
-      if (!document.hidden) samples = await get("samples", {}, signal).catch(() => samples);
-      drawn();
-      await pause(signal, SAMPLE_INTERVAL);
-    }
-  };
-  sample();
-  const draw = (now, rate) => {
+export function cluster() {
+  return [title("Cluster"), loaded(read("cluster"), (now) => {
+    const samples = read("samples").value ?? [];
     const [notes, problems] = [true, false].map((areNotes) => now.findings.filter((found) => (found.severity === "note") === areNotes));
-    redraw(part, title("Cluster"), headline(now), findings("Problems", problems), charts(samples, now.told_by), members(now), links(now), findings("Notes", notes), state(now, rate));
-  };
-  await follow(signal, "cluster", () => ({}), (now) => {
-    const passed = last === null ? 0 : now.time_ms - last.time_ms;
-    const rate = passed > 0 && now.zxid >= last.zxid ? ((now.zxid - last.zxid) * 1000) / passed : null;
-    last = now;
-    drawn = () => draw(now, rate);
-    drawn();
-  });
+    return [headline(now), findings("Problems", problems), charts(samples, now.told_by), members(now), links(now), findings("Notes", notes), state(now, samples.at(-1)?.writes ?? null)];
+  }, denial)];
 }
 
 function charts(samples, member) {
@@ -45,17 +29,31 @@ function charts(samples, member) {
 }
 
 /** Transfers leadership to a member after confirmation. */
-async function transferLeadership(id) {
-  const why = make("p", null, "Writes pause briefly. Client sessions are not affected.");
-  await confirm(`Transfer leadership to member ${id}`, "Transfer leadership", () => change("POST", "leader", { to: id }), why);
+function transferLeadership(id) {
+  ask({
+    title: `Transfer leadership to member ${id}`,
+    label: "Transfer leadership",
+    body: () => make("p", null, "Writes pause briefly. Client sessions are not affected."),
+    submit: () => change("POST", "leader", { to: id }),
+    done: () => `Member ${id} has taken over as the leader.`,
+  });
 }
 
 /** Upgrades the cluster version, after a dry run that lists the members that block the upgrade. */
-async function upgrade() {
-  const dryRun = await get("upgrade").catch((error) => ({ problems: [error.message] }));
-  const problems = dryRun.problems.map((problem) => make("li", { class: "user-text" }, problem));
-  const what = problems.length > 0 ? make("ul", null, problems) : make("p", null, `All members support cluster version ${dryRun.newest}. After the upgrade, older releases cannot join the cluster. This cannot be undone.`);
-  await confirm("Upgrade cluster version", "Upgrade", () => change("POST", "upgrade"), what);
+function upgrade() {
+  ask({
+    title: "Upgrade cluster version",
+    label: "Upgrade",
+    isScan: true,
+    load: () => get("upgrade"),
+    body: ({ problems, newest }) => (problems.length > 0 ? make("ul", null, problems.map((problem) => make("li", { class: "user-text" }, problem))) : make("p", null, `All members support cluster version ${newest}. After the upgrade, older releases cannot join the cluster. This cannot be undone.`)),
+    submit: async () => {
+      const { problems } = await change("POST", "upgrade");
+      if (problems.length > 0) throw new Error(problems.join("\n"));
+    },
+    isDone: ({ now, newest }) => now === newest,
+    done: () => "Upgraded the cluster version.",
+  });
 }
 
 function headline(now) {
@@ -95,7 +93,7 @@ function members(now) {
     const may = (member) => member.is_voter && member.state === "up" && member.id !== now.leader;
     columns.push(["", (member) => (may(member) ? button("Transfer leadership", () => transferLeadership(member.id), `Transfer leadership to member ${member.id}`) : "")]);
   }
-  return section("Members", table(columns, now.members));
+  return section("Members", table(columns, now.members, "wide", ({ id }) => id));
 }
 
 /** Renders the linked clusters, whose services are used for failover. */

@@ -1,13 +1,15 @@
 // A side-by-side line diff of two texts.
 
-import { make } from "./common.js";
+import { make } from "./view.js";
 
 /** The maximum number of line pairs compared. Beyond it, the whole changed range is shown as removed and added. */
 const PAIRS_MAX = 4_000_000;
 /** The number of unchanged context lines around a change. */
 const CONTEXT_LINES = 3;
 
+/** A text is null if the value is binary. */
 export function difference(before, after, [left, right] = ["Before", "After"]) {
+  if (before === null || after === null) return make("p", { class: "dim" }, `${before === null ? left : right}: binary data, which cannot be displayed.`);
   if (before === after) return make("p", { class: "dim" }, "No changes.");
   const rows = folded(pairs(before.split("\n"), after.split("\n")));
   const cell = (line, kind) => make("td", { class: line === null ? "" : kind }, line);

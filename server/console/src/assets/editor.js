@@ -1,7 +1,8 @@
-// A text editor dialog that shows a diff before saving.
+// The dialogs that replace a value. Each shows the stored value beside the new one.
 
-import { confirm, make } from "./common.js";
+import { ask } from "./dialog.js";
 import { difference } from "./diff.js";
+import { make } from "./view.js";
 
 const isJson = (text) => {
   try {
@@ -11,21 +12,27 @@ const isJson = (text) => {
   }
 };
 
-/** Opens the editor, and resolves to whether the new text was saved. */
-export function edit(title, before, save) {
-  const field = make("textarea", { "aria-label": "New value", spellcheck: "false", rows: "12" });
-  field.value = before;
-  const changes = make("div");
-  const warning = make("p", { class: "error", hidden: "" }, "The current value is valid JSON, but the new value is not.");
-  // A text area turns every line ending into LF, so restore the one that most lines had.
+/** Returns the text to store. A text area turns every line ending into LF, so this restores the one that most lines had. */
+function edited(stored, { text }) {
+  const before = stored.text ?? "";
+  if (text === undefined || text === before.replace(/\r\n?/g, "\n")) return before;
   const hasCrlf = 2 * (before.split("\r\n").length - 1) > before.split("\n").length - 1;
-  const opened = field.value;
-  const text = () => (field.value === opened ? before : field.value.replaceAll("\n", hasCrlf ? "\r\n" : "\n"));
-  const show = () => {
-    changes.replaceChildren(difference(before, text()));
-    warning.hidden = !isJson(before) || isJson(field.value);
-  };
-  field.addEventListener("input", show);
-  show();
-  return confirm(title, "Save", () => save(text()), field, warning, changes);
+  return hasCrlf ? text.replaceAll("\n", "\r\n") : text;
+}
+
+/** Opens the editor. `load` returns the stored `text` and its `seen`, and `save` gets that result and the new text. */
+export function edit(name, load, save) {
+  ask({
+    title: name,
+    label: "Save",
+    load,
+    body: (stored, draft) => [
+      make("textarea", { name: "text", "aria-label": "New value", spellcheck: "false", rows: "12", value: draft.text ?? stored.text ?? "" }),
+      isJson(stored.text ?? "") && !isJson(edited(stored, draft)) && make("p", { class: "notice warn" }, "The current value is valid JSON, but the new value is not."),
+      difference(stored.text, edited(stored, draft), ["Stored value", "Your draft"]),
+    ],
+    submit: (stored, draft) => save(stored, edited(stored, draft)),
+    isDone: (stored, draft) => stored.text === edited(stored, draft),
+    done: () => `Saved ${name}.`,
+  });
 }

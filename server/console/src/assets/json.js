@@ -1,6 +1,6 @@
 // Indents and highlights JSON. It works on tokens, because parsing would round large numbers and drop duplicate keys.
 
-import { make } from "./common.js";
+import { make } from "./view.js";
 
 /** Output beyond this many characters is truncated. Indentation makes deeply nested JSON much longer than its source. */
 const OUTPUT_MAX = 300_000;
@@ -26,7 +26,7 @@ export function jsonTokens(text) {
  * @param {string[]} tokens
  */
 export function formatJson(tokens) {
-  const content = document.createDocumentFragment();
+  const content = [];
   let plain = "";
   let length = 0;
   for (const { text, kind } of indent(tokens)) {
@@ -34,13 +34,13 @@ export function formatJson(tokens) {
     if (kind === undefined || tokens.length > HIGHLIGHTED_TOKENS_MAX) {
       plain += fitting;
     } else {
-      content.append(plain, make("span", { class: `json-${kind}` }, fitting));
+      content.push(plain, make("span", { class: `json-${kind}` }, fitting));
       plain = "";
     }
     length += text.length;
     if (length > OUTPUT_MAX) break;
   }
-  content.append(plain);
+  content.push(plain);
   return { content, isTruncated: length > OUTPUT_MAX };
 }
 

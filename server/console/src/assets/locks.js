@@ -1,34 +1,20 @@
 // The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
-import { button, chip, count, definitionList, duration, follow, make, nodeLink, redraw, section, userText } from "./common.js";
+import { chip, count, definitionList, duration, loaded, nodeLink, paged, section, sessionLink, title, userText } from "./common.js";
+import { denial } from "./account.js";
+import { read } from "./live.js";
+import { make } from "./view.js";
 
-export async function locks({ part, title, segments, signal }) {
-  if (segments.length > 0 && segments.join("") !== "") {
-    const path = `/${segments.join("/")}`;
-    await follow(signal, "lock", () => ({ path }), (now) => {
-      redraw(part, title(path), make("p", null, make("a", { href: "#/locks" }, "All locks"), " · ", nodeLink(path, "View node")), lock(now));
-    });
-    return;
-  }
-  let [after, shown] = ["", new AbortController()];
-  const go = (text, to) => button(text, () => {
-    after = to;
-    shown.abort();
-  });
-  do {
-    shown = new AbortController();
-    await follow(AbortSignal.any([signal, shown.signal]), "locks", () => ({ after }), (now) => redraw(part, title("Locks and elections"), draw(now, after, go)));
-  } while (shown.signal.aborted && !signal.aborted);
+export function locks({ segments, state }) {
+  if (segments.join("") === "") return [title("Locks and elections"), loaded(paged(state, "locks", "locks", ({ path }) => path), list, denial)];
+  const path = `/${segments.join("/")}`;
+  return [title(path), make("p", null, make("a", { href: "#/locks" }, "All locks"), " · ", nodeLink(path, "View node")), loaded(read("lock", { path }), lock, denial)];
 }
 
-function draw(now, after, go) {
-  const first = after !== "" && go("First page", "");
-  const more = now.more && go("Next page", now.locks.at(-1).path);
-  const shown = now.locks.map((held) => make("div", null, lock(held, make("a", { href: `#/locks${held.path.split("/").map(encodeURIComponent).join("/")}`, class: "user-text mono" }, held.path))));
-  if (shown.length === 0) {
-    shown.push(section(null, make("p", null, "There are no active locks or elections, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate lock /locks/example -- sleep 60")));
-  }
-  return make("div", null, shown, (first || more) && make("div", { class: "views" }, first, more));
+function list({ locks, showMore }) {
+  if (locks.length === 0) return section(null, make("p", null, "There are no active locks or elections, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate lock /locks/example -- sleep 60"));
+  const link = ({ path }) => make("a", { href: `#/locks${path.split("/").map(encodeURIComponent).join("/")}`, class: "user-text mono" }, path);
+  return [locks.map((held) => make("div", { key: held.path }, lock(held, link(held)))), showMore];
 }
 
 function lock(held, name) {
@@ -44,9 +30,9 @@ function lock(held, name) {
       ["Held by", make("span", null, who(holder), " ", age(holder))],
       ["Also held by", others.length > 0 && make("div", null, make("ol", { class: "queue" }, others.map(waits)), held.holders > held.queue.length && `and ${count(held.holders - held.queue.length)} more`)],
       ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
-      ["Session", holder.session && make("a", { href: `#/sessions/${holder.session}`, class: "mono" }, holder.session)],
+      ["Session", holder.session && sessionLink(holder.session)],
       ["Waiters", held.waiting === 0 ? "none" : make("div", null, make("ol", { class: "queue" }, waiting.map(waits)), hidden > 0 && `and ${count(hidden)} more`)],
-    ].filter(([, value]) => value !== false)),
+    ]),
   );
 }
 

@@ -1,6 +1,7 @@
 // The state of the expandable tree: which nodes are expanded, and the flat list of rows that results. treeview.js renders it.
 
-import { childPath, count, get, isRejection } from "./common.js";
+import { childPath, count } from "./common.js";
+import { get, isRejection } from "./live.js";
 import { Branch } from "./branch.js";
 
 /**
@@ -23,15 +24,10 @@ export class Outline {
   /** @type {Map<string, Branch>} The expanded nodes, by path. */
   #branches = new Map();
   #queue = Promise.resolve();
-  #signal;
   #onChange;
 
-  /**
-   * @param {AbortSignal} signal
-   * @param {() => void} onChange Called after `rows` has been replaced.
-   */
-  constructor(signal, onChange) {
-    this.#signal = signal;
+  /** @param {() => void} onChange Called after `rows` has been replaced. */
+  constructor(onChange) {
     this.#onChange = onChange;
   }
 
@@ -86,8 +82,6 @@ export class Outline {
     for (const row of rows) {
       if (row.parent !== null && !firstIndexes.has(row.parent)) firstIndexes.set(row.parent, row.index);
     }
-    // With the top row collapsed there is nothing to read, but the page must still notice an unreachable member.
-    if (firstIndexes.size === 0) await this.#isReadable(this.#top);
     for (const [branch, index] of firstIndexes) await this.#update(() => branch.refresh(index));
     // A node that was selected as a leaf shows its first children as soon as it has any.
     for (const { key, isExpanded } of rows) {
@@ -117,7 +111,7 @@ export class Outline {
    * @param {string} start
    */
   async #load(path, start) {
-    const branch = new Branch(path, start, this.#signal);
+    const branch = new Branch(path, start);
     await branch.extend();
     return branch;
   }
@@ -153,7 +147,7 @@ export class Outline {
   /** @param {string} path */
   async #isReadable(path) {
     try {
-      await get("node", { path }, this.#signal);
+      await get("node", { path });
       return true;
     } catch (error) {
       if (isRejection(error)) return false;

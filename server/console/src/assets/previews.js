@@ -1,7 +1,8 @@
 // One-line previews of the values in the tree. Only rows on screen are fetched, and again only when their value changes.
 
-import { address, size } from "./common.js";
-import { read } from "./value.js";
+import { size } from "./common.js";
+import { update } from "./live.js";
+import { loadValue } from "./value.js";
 
 /** @typedef {import("./outline.js").Row} Row */
 
@@ -20,17 +21,6 @@ export class Previews {
   #inFlight = new Set();
   /** @type {Row[]} */
   #waiting = [];
-  #signal;
-  #onLoad;
-
-  /**
-   * @param {AbortSignal} signal
-   * @param {() => void} onLoad
-   */
-  constructor(signal, onLoad) {
-    this.#signal = signal;
-    this.#onLoad = onLoad;
-  }
 
   /**
    * Returns a row's preview, which is empty until it has been loaded.
@@ -62,14 +52,14 @@ export class Previews {
   async #load({ key, stat }) {
     this.#inFlight.add(key);
     // The next refresh of the tree reports the cause of a failure, and requests the preview again.
-    const value = await read(address("value", { path: key }), this.#signal).catch(() => null);
+    const value = await loadValue(key).catch(() => null);
     this.#inFlight.delete(key);
     if (value !== null) {
       const text = value.text === null ? `binary, ${size(value.bytes.length)}` : oneLine(value.text);
       this.#cache.set(key, { zxid: stat?.changed_zxid, text });
       const [oldest] = this.#cache.keys();
       if (this.#cache.size > CACHED_MAX) this.#cache.delete(oldest);
-      this.#onLoad();
+      update();
     }
     this.#startRequests();
   }

@@ -1,16 +1,15 @@
 // The Sessions page. `#/sessions/0x1f` shows one session and its ephemeral nodes.
 
-import { button, change, confirm, count, definitionList, duration, formatTime, get, make, nodeLink, pagedTable, section, size } from "./common.js";
-import { me } from "./account.js";
+import { button, count, definitionList, duration, formatTime, loaded, nodeLink, paged, section, sessionLink, size, table, title } from "./common.js";
+import { denial, me } from "./account.js";
+import { ask } from "./dialog.js";
+import { ApiError, change, get, read } from "./live.js";
+import { make } from "./view.js";
 
-export async function sessions({ part, title, segments, signal }) {
-  if (segments[0]) {
-    await one(part, title, segments[0], signal);
-    return;
-  }
-  const first = await get("sessions", {}, signal);
+export function sessions({ segments: [id], state }) {
+  if (id) return [title(`Session ${id}`), loaded(read("session", { id }), (session) => one(id, session), denial)];
   const columns = [
-    ["Session", ({ id }) => make("a", { href: `#/sessions/${id}`, class: "mono" }, id)],
+    ["Session", ({ id }) => sessionLink(id)],
     ["Client", ({ client, connected }) => [...client, ...(connected ? [] : ["not connected"])].join(", ")],
     ["Team", ({ team }) => team || null],
     ["Member", (session) => String(session.member), "number"],
@@ -20,23 +19,43 @@ export async function sessions({ part, title, segments, signal }) {
     ["Last heartbeat", ({ silent_ms: idle }) => idle !== null && `${duration(idle)} ago`, "number"],
     ["Timeout", (session) => duration(session.timeout_ms), "number"],
   ];
-  if (first.count === 0) {
-    part.replaceChildren(title("Sessions"), section(null, make("p", null, "There are no sessions.")));
-    return;
-  }
-  const rows = pagedTable(columns, first, "sessions", (last) => get("sessions", { after: last.id }, signal));
-  part.replaceChildren(title("Sessions"), section(`${count(first.count)} total`, rows));
+  const list = (now) => (now.count === 0 ? section(null, make("p", null, "There are no sessions.")) : section(`${count(now.count)} total`, table(columns, now.sessions, "wide", ({ id }) => id), now.showMore));
+  return [title("Sessions"), loaded(paged(state, "sessions", "sessions", ({ id }) => id), list, denial)];
 }
 
-async function one(part, title, id, signal) {
-  const session = await get("session", { id }, signal);
+const nodeList = (nodes) => make("ul", null, nodes.map((node) => make("li", { key: node }, nodeLink(node))));
+
+function close(id) {
+  const load = async () => {
+    const session = await get("session", { id });
+    return { ...session, seen: JSON.stringify([session.nodes, session.ephemerals]) };
+  };
+  ask({
+    title: `Close session ${id}`,
+    label: "Close session",
+    isScan: true,
+    load,
+    body: ({ nodes, ephemerals }) => [make("p", null, `${nodes.length === 0 ? "The client is disconnected" : `The session's ephemeral nodes are deleted (${count(ephemerals)}), including its locks and service instances`}. The client must open a new session.`), nodeList(nodes)],
+    submit: async ({ seen }) => {
+      // The member cannot make this write conditional.
+      if ((await load()).seen !== seen) throw new ApiError(409, "the session's nodes have changed");
+      await change("DELETE", "session", { id });
+    },
+    isDone: (session) => session.end_reason !== null,
+    done: () => {
+      location.hash = "#/sessions";
+      return `Closed session ${id}.`;
+    },
+  });
+}
+
+function one(id, session) {
   const { nodes, more, load } = session;
   const all = make("a", { href: "#/sessions" }, "All sessions");
   const client = [["Client", session.address], ["Identities", session.identities.join(", ")], ["Team", session.team]];
   if (session.end_reason !== null) {
     const ending = [["Ended", formatTime(session.ended_ms)], ["Reason", session.end_reason]];
-    part.replaceChildren(title(`Session ${id}`), make("p", null, all), section(null, definitionList([...client, ...ending])));
-    return;
+    return [make("p", null, all), section(null, definitionList([...client, ...ending]))];
   }
   const facts = definitionList([
     ...client,
@@ -44,10 +63,9 @@ async function one(part, title, id, signal) {
     ["Per second", load && `${count(load.reads)} reads, ${count(load.writes)} writes, ${count(load.events)} events, ${size(load.bytes)}`],
     ["Watches", count(session.watches)],
   ]);
-  const end = async () => {
-    const why = make("p", null, `${nodes.length === 0 ? "The client is disconnected" : "The session's ephemeral nodes are deleted, including its locks and service instances"}. The client must open a new session.`);
-    if (await confirm(`Close session ${id}`, "Close session", () => change("DELETE", "session", { id }), why)) location.hash = "#/sessions";
-  };
-  const list = nodes.length === 0 ? make("p", null, "None.") : make("ul", null, nodes.map((node) => make("li", null, nodeLink(node))));
-  part.replaceChildren(title(`Session ${id}`), make("div", { class: "views" }, all, me.may_write && button("Close session", end)), section(null, facts), section("Ephemeral nodes", list, more && make("p", { class: "dim" }, `The first ${count(nodes.length)} of ${count(session.ephemerals)} are shown.`)));
+  return [
+    make("div", { class: "views" }, all, me.may_write && button("Close session", () => close(id))),
+    section(null, facts),
+    section("Ephemeral nodes", nodes.length === 0 ? make("p", null, "None.") : nodeList(nodes), more && make("p", { class: "dim" }, `The first ${count(nodes.length)} of ${count(session.ephemerals)} are shown.`)),
+  ];
 }

@@ -1,6 +1,8 @@
 // Measures the subtrees below a node, and lists the largest.
 
-import { button, childPath, count, get, make, nodeLink, section, size, table } from "./common.js";
+import { button, childPath, count, failure, formatTime, nodeLink, section, size, table } from "./common.js";
+import { get, update } from "./live.js";
+import { make } from "./view.js";
 
 /** @typedef {{name: string, nodes: number, bytes: number, memory: number, denied: number}} Size */
 
@@ -9,10 +11,13 @@ const ROWS_MAX = 20;
 /**
  * Renders a button that starts the measurement.
  * @param {string} path
- * @param {AbortSignal} signal
+ * @param {Record<string, any>} state
  */
-export function sizes(path, signal) {
-  const result = make("div", { "aria-live": "polite" });
+export function sizes(path, state) {
+  const show = (/** @type {unknown[]} */ ...result) => {
+    state.sizes = result;
+    update();
+  };
   const columns = [
     ["Subtree", (/** @type {Size} */ child) => nodeLink(childPath(path, child.name), child.name)],
     ["Memory", (/** @type {Size} */ child) => size(child.memory), "number"],
@@ -30,7 +35,7 @@ export function sizes(path, signal) {
     let subtrees = 0;
     do {
       /** @type {{children: Size[], after: string | null}} */
-      const part = await get("sizes", { path, after }, signal);
+      const part = await get("sizes", { path, after });
       for (const child of part.children) {
         [nodes, bytes] = [nodes + child.nodes, bytes + child.bytes];
         if (current?.name === child.name) {
@@ -46,9 +51,8 @@ export function sizes(path, signal) {
       after = part.after;
       const total = `${size(bytes)} in ${count(nodes)} nodes below this one${after === null ? "." : " so far …"}`;
       const omitted = subtrees > ROWS_MAX && ` The largest ${ROWS_MAX} of ${count(subtrees)} subtrees are shown.`;
-      result.replaceChildren(make("p", null, total, omitted), table(columns, largest));
+      show(make("p", null, total, omitted), table(columns, largest), make("p", { class: "dim" }, `Measured at ${formatTime(Date.now())}. The sizes are not updated.`));
     } while (after !== null);
   };
-  const fail = (/** @type {Error} */ error) => result.replaceChildren(make("p", { class: "user-text", role: "alert" }, error.message));
-  return section("Largest subtrees", button("Measure sizes", () => measure().catch(fail)), result);
+  return section("Largest subtrees", button("Measure sizes", () => measure().catch((error) => show(failure(error)))), make("div", { "aria-live": "polite" }, state.sizes));
 }

@@ -1,10 +1,12 @@
 // The expandable tree, which follows the WAI-ARIA tree view pattern. Only the rows on screen are in the document, so the
 // tree itself has the focus, and `aria-activedescendant` names the active row. The selected node is the one in the URL.
 
-import { confirm, make, nodeAddress, showError } from "./common.js";
+import { chip, count, field, formatTime, nodeAddress, size } from "./common.js";
+import { ask, report } from "./dialog.js";
+import { live, update } from "./live.js";
 import { Outline } from "./outline.js";
 import { Previews } from "./previews.js";
-import { createRow, updateRow } from "./treerow.js";
+import { make } from "./view.js";
 
 /** @typedef {import("./outline.js").Row} Row */
 
@@ -16,30 +18,19 @@ const OVERSCAN = 5;
 const TYPING_TIMEOUT = 700;
 
 export class TreeView {
-  /** @type {HTMLElement} Has the height of all rows, including those that are not rendered. */
-  #content = make("div", { role: "none" });
-  /** @type {HTMLElement} */
-  element = make("div", { role: "tree", "aria-label": "Nodes", tabindex: "0" }, this.#content);
-  /** @type {Map<string, HTMLElement>} The rendered rows, by key. */
-  #rendered = new Map();
   /** @type {Row[]} */
   #rows = [];
   #activeIndex = 0;
   #selectedPath = "/";
   #typed = { text: "", time: 0 };
   #inputs = Promise.resolve();
-  #outline;
-  #previews;
+  #outline = new Outline(() => this.#replaceRows());
+  #previews = new Previews();
+  /** Stands in for the element while it is not in the document. */
+  #detached = document.createElement("div");
 
-  /** @param {AbortSignal} signal */
-  constructor(signal) {
-    this.#outline = new Outline(signal, () => this.#replaceRows());
-    this.#previews = new Previews(signal, () => this.#render());
-    this.element.style.setProperty("--row-height", `${ROW_HEIGHT}px`);
-    this.element.addEventListener("keydown", (event) => this.#onKey(event));
-    this.element.addEventListener("focusin", () => this.element.focus({ preventScroll: true }));
-    this.element.addEventListener("scroll", () => this.#show());
-    addEventListener("resize", () => this.#show(), { signal });
+  get element() {
+    return document.getElementById("tree") ?? this.#detached;
   }
 
   /**
@@ -60,7 +51,8 @@ export class TreeView {
   }
 
   /** Reads the rows on screen again. */
-  async refresh() {
+  async #refresh() {
+    await this.#inputs;
     // There are no rows if the member was unavailable when the page opened.
     if (this.#rows.length === 0) await this.#outline.reveal(this.#selectedPath);
     else await this.#outline.refresh(this.#rows.slice(...this.#visibleRange()));
@@ -71,7 +63,7 @@ export class TreeView {
    * @param {() => void | Promise<void>} action
    */
   #enqueue(action) {
-    this.#inputs = this.#inputs.then(action).catch(showError);
+    this.#inputs = this.#inputs.then(action).catch((error) => report(error.message, "bad"));
   }
 
   /** @param {KeyboardEvent} event */
@@ -134,9 +126,13 @@ export class TreeView {
       await this.#outline.extend(parent);
       this.#moveTo(index);
     } else if (kind === "start" && parent !== null) {
-      const field = make("input", { "aria-label": "Start at name", autocomplete: "off", spellcheck: "false" });
-      const hint = make("p", { class: "dim" }, "Enter a name or its first characters. Leave the field empty to start at the first child.");
-      await confirm(`Children of ${parent.path}`, "Show", () => this.#outline.expand(parent.path, field.value), hint, field);
+      ask({
+        title: `Children of ${parent.path}`,
+        label: "Show",
+        body: () => [make("p", { class: "dim" }, "Enter a name or its first characters. Leave the field empty to start at the first child."), field("Start at name", { name: "start" })],
+        submit: (_, { start }) => this.#outline.expand(parent.path, start),
+        done: () => {},
+      });
     }
   }
 
@@ -167,7 +163,7 @@ export class TreeView {
     this.#activeIndex = Math.max(0, Math.min(index, this.#rows.length - 1));
     const top = this.#activeIndex * ROW_HEIGHT;
     this.element.scrollTop = Math.min(top, Math.max(this.element.scrollTop, top + ROW_HEIGHT - this.element.clientHeight));
-    this.#show();
+    update();
   }
 
   #replaceRows() {
@@ -176,51 +172,60 @@ export class TreeView {
     const index = this.#indexOf(activeKey);
     // If the active node was deleted, the row that takes its place becomes active.
     this.#activeIndex = index >= 0 ? index : Math.min(this.#activeIndex, this.#rows.length - 1);
-    this.#content.style.height = `${this.#rows.length * ROW_HEIGHT}px`;
-    this.#show();
+    update();
   }
 
   /** @returns {[start: number, end: number]} */
   #visibleRange() {
-    const { scrollTop, clientHeight } = this.element;
+    const { scrollTop } = this.element;
     const start = Math.floor(scrollTop / ROW_HEIGHT) - OVERSCAN;
-    const end = Math.ceil((scrollTop + clientHeight) / ROW_HEIGHT) + OVERSCAN;
-    return [Math.max(0, start), Math.min(end, this.#rows.length)];
+    const end = Math.ceil((scrollTop + innerHeight) / ROW_HEIGHT) + OVERSCAN;
+    return [Math.max(0, Math.min(start, this.#rows.length)), Math.min(end, this.#rows.length)];
   }
 
-  #show() {
-    this.#render();
-    this.#previews.request(this.#rows.slice(...this.#visibleRange()));
-  }
-
-  #render() {
-    if (this.#rows.length === 0) return;
+  render() {
+    live("tree", () => this.#refresh().then(() => true));
     const [start, end] = this.#visibleRange();
+    this.#previews.request(this.#rows.slice(start, end));
     const indexes = Array.from({ length: end - start }, (_, offset) => start + offset);
+    const active = this.#rows[this.#activeIndex];
     // Screen readers need the active row even when it is off screen.
-    if (this.#activeIndex < start) indexes.unshift(this.#activeIndex);
-    if (this.#activeIndex >= end) indexes.push(this.#activeIndex);
-    const rendered = new Map(indexes.map((index) => [this.#rows[index].key, this.#renderRow(index)]));
-    for (const [key, element] of this.#rendered) {
-      if (!rendered.has(key)) element.remove();
-    }
-    [...rendered.values()].forEach((element, position) => {
-      const current = this.#content.children.item(position);
-      if (current !== element) this.#content.insertBefore(element, current);
-    });
-    this.#rendered = rendered;
+    if (active && this.#activeIndex < start) indexes.unshift(this.#activeIndex);
+    if (active && this.#activeIndex >= end) indexes.push(this.#activeIndex);
+    return make("div", {
+      id: "tree", role: "tree", "aria-label": "Nodes", tabindex: "0", "aria-activedescendant": active && idOf(active), style: `--row-height: ${ROW_HEIGHT}px`,
+      onkeydown: (/** @type {KeyboardEvent} */ event) => this.#onKey(event), onscroll: update,
+    }, make("div", { role: "none", style: `height: ${this.#rows.length * ROW_HEIGHT}px` }, indexes.map((index) => this.#renderRow(index))));
   }
 
-  /** @param {number} index */
+  /**
+   * A node's row is a link, so the browser can copy its address or open it in a new tab.
+   * @param {number} index
+   */
   #renderRow(index) {
     const row = this.#rows[index];
-    const element = this.#rendered.get(row.key) ?? createRow(row);
-    updateRow(element, row, this.#previews.text(row));
-    element.onclick = (event) => this.#onClick(event, row.key);
-    element.style.top = `${index * ROW_HEIGHT}px`;
-    element.classList.toggle("active", index === this.#activeIndex);
-    if (row.kind === "node") element.setAttribute("aria-selected", String(row.key === this.#selectedPath));
-    if (index === this.#activeIndex) this.element.setAttribute("aria-activedescendant", element.id);
-    return element;
+    const { kind, key, text, parent, stat } = row;
+    const id = idOf(row);
+    const isChild = kind === "node" && parent !== null;
+    return make("a", {
+      key, id, role: "treeitem", class: index === this.#activeIndex ? `${kind} active` : kind, tabindex: "-1", href: kind === "node" && nodeAddress(key),
+      style: `--level: ${row.level}; top: ${index * ROW_HEIGHT}px`,
+      title: stat?.changed_ms ? `${text}\n${size(stat.bytes)}, modified ${formatTime(stat.changed_ms)}` : text,
+      "aria-label": text, "aria-describedby": `summary-${id}`, "aria-level": row.level,
+      "aria-expanded": row.isExpanded !== null && String(row.isExpanded), "aria-selected": kind === "node" && String(key === this.#selectedPath),
+      // Screen readers cannot count rows that are not in the document. A size of -1 means unknown.
+      "aria-posinset": isChild && row.index + 1, "aria-setsize": isChild && (parent.hasMore || parent.start !== "" ? -1 : parent.children.length),
+      onclick: (/** @type {MouseEvent} */ event) => this.#onClick(event, key), onfocus: () => this.element.focus({ preventScroll: true }),
+    },
+    make("span", { class: "toggle", "aria-hidden": "true" }),
+    make("span", { class: "name" }, text),
+    make("span", { class: "summary", id: `summary-${id}` },
+      isChild && stat === null && chip("no permission", "warn"),
+      stat?.owner && chip("ephemeral"),
+      make("span", { class: "preview" }, this.#previews.text(row)),
+      stat !== null && stat.children > 0 && make("span", null, `${count(stat.children)} ${stat.children === 1 ? "child" : "children"}`)));
   }
 }
+
+/** @param {Row} row */
+const idOf = ({ key }) => `row-${encodeURIComponent(key)}`;

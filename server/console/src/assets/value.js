@@ -1,12 +1,15 @@
 // Shows a node's value as text, formatted JSON, YAML, a hex dump, or as the member has decoded it. The value is never interpreted as HTML.
 
-import { button, fetchFrom, make, size } from "./common.js";
+import { button, size } from "./common.js";
 import { formatJson, jsonTokens } from "./json.js";
+import { address, get, request, update } from "./live.js";
+import { make } from "./view.js";
 import { yaml } from "./yaml.js";
 
 /** @typedef {{note: string, text: string | null, is_truncated: boolean}} Decoded */
 /** @typedef {{bytes: Uint8Array, text: string | null, decoded?: Decoded}} Value */
-/** @typedef {() => {content: Node | string, isTruncated: boolean}} View */
+/** @typedef {() => {content: unknown, isTruncated: boolean}} View */
+/** @typedef {Value & {stat: import("./branch.js").Stat, seen: number, has_value: boolean, acl: import("./node.js").AclEntry[], denied?: boolean}} Znode */
 
 /** The maximum numbers of characters and bytes displayed. A link opens the full value. */
 const TEXT_MAX = 100_000;
@@ -14,64 +17,50 @@ const HEX_MAX = 4096;
 
 /**
  * Fetches a value and returns its bytes and its text, which is null for binary data.
- * @param {string} url
- * @param {AbortSignal} signal
- * @returns {Promise<Value>}
+ * @type {(path: string, signal?: AbortSignal) => Promise<Value>}
  */
-export async function read(url, signal) {
-  const bytes = new Uint8Array(await (await fetchFrom(url, { signal })).arrayBuffer());
+export async function loadValue(path, signal) {
+  const bytes = new Uint8Array(await request("value", { path }, { signal }));
   return { bytes, text: decode(bytes) };
 }
 
 /**
- * Creates a viewer with buttons that switch between a value's views. `update` keeps the chosen view and the scroll position.
- * @param {string} url The address of the full value.
+ * Fetches a node, and its value if that has changed. The zxid is read first, so an edit never overwrites an unseen value.
+ * @type {(path: string, previous?: Znode, signal?: AbortSignal) => Promise<Znode>}
  */
-export function valueViewer(url) {
-  /** @type {Value | null} */
-  let shown = null;
-  /** @type {Map<string, View>} */
-  let views = new Map();
-  let chosen = "";
-  const buttons = ["Decoded", "JSON", "YAML", "Text", "Hex"].map((name) => button(name, () => {
-    chosen = name;
-    render();
-  }, null));
-  const link = make("a", { href: url, target: "_blank", rel: "noopener" });
-  const output = make("pre", { tabindex: "0", "aria-label": "Value" });
-  const truncated = make("p", { class: "dim" }, "The value is truncated.");
-  const note = make("p", { class: "dim" });
-  const body = make("div", null, make("div", { class: "views" }, buttons, link), output, truncated, note);
-  const empty = make("div", { class: "dim" });
+export async function loadNode(path, previous, signal) {
+  const node = await get("node", { path }, signal);
+  node.seen = node.stat.changed_zxid;
+  if (node.denied || node.stat.bytes === 0) return { ...node, bytes: new Uint8Array(), text: "" };
+  if (previous && previous.seen === node.seen && !previous.denied) return { ...previous, ...node };
+  const value = await loadValue(path, signal);
+  return { ...node, ...value, decoded: value.text === null ? await get("decoded", { path }, signal) : undefined };
+}
 
-  const render = () => {
-    const [name, view] = [...views].find(([name]) => name === chosen) ?? [...views][0];
-    const { content, isTruncated } = view();
-    output.classList.toggle("hex", name === "Hex");
-    output.replaceChildren(content);
-    truncated.hidden = !isTruncated;
-    for (const element of buttons) {
-      element.hidden = !views.has(element.textContent);
-      element.setAttribute("aria-pressed", String(element.textContent === name));
-    }
-  };
-  /** @param {Value | null} value */
-  const update = (value) => {
-    body.hidden = value === null || value.bytes.length === 0;
-    empty.hidden = !body.hidden;
-    empty.textContent = value === null ? "This node has no value." : "The value is empty.";
-    if (value === null || value === shown) return;
-    // Replacing the text would clear a selection that the user is about to copy.
-    const selection = getSelection();
-    if (selection?.isCollapsed === false && output.contains(selection.anchorNode)) return;
-    shown = value;
-    views = viewsOf(value);
-    note.textContent = value.decoded?.note ?? "";
-    note.hidden = note.textContent === "";
-    link.textContent = `Full value (${size(value.bytes.length)})`;
-    render();
-  };
-  return { element: make("div", null, body, empty), update };
+/**
+ * Renders a value, with buttons that switch between its views. Formatting a large value is slow, so `state` keeps the result.
+ * @type {(path: string, node: Znode, state: Record<string, any>) => unknown}
+ */
+export function valueViewer(path, node, state) {
+  if (node.bytes.length === 0) return make("p", { class: "dim" }, node.has_value ? "The value is empty." : "This node has no value.");
+  if (state.viewer?.bytes === node.bytes) return state.viewer.view;
+  const views = viewsOf(node);
+  const [name, view] = [...views].find(([name]) => name === state.chosenView) ?? [...views][0];
+  const { content, isTruncated } = view();
+  const buttons = [...views.keys()].map((other) => {
+    const choice = button(other, () => {
+      Object.assign(state, { chosenView: other, viewer: null });
+      update();
+    });
+    Object.assign(choice.attributes, { key: other, "aria-pressed": String(other === name) });
+    return choice;
+  });
+  state.viewer = { bytes: node.bytes, view: make("div", null,
+    make("div", { class: "views" }, buttons, make("a", { href: address("value", { path }), target: "_blank", rel: "noopener" }, `Full value (${size(node.bytes.length)})`)),
+    make("pre", { tabindex: "0", "aria-label": "Value", class: name === "Hex" && "hex" }, content),
+    isTruncated && make("p", { class: "dim" }, "The value is truncated."),
+    node.decoded?.note && make("p", { class: "dim" }, node.decoded.note)) };
+  return state.viewer.view;
 }
 
 /**

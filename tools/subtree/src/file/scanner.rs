@@ -92,6 +92,8 @@ impl<'a, R: Read + Seek> Scanner<'a, R> {
             self.expect(b":")?;
             match name.as_str() {
                 "nodes" => return Ok(true),
+                // Where the console exported the subtree. Only its import dialog uses that, as a proposal.
+                "root" => drop(self.value::<String>()?),
                 "kinds" => self.header.kinds = Some(self.value()?.0),
                 "format" => match self.value::<u32>()?.0 {
                     FORMAT => self.header.format = Some(FORMAT),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
+use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget};
+use quorate_core::registry::policy_edit::{implied_points, parse_split};
 use quorate_core::registry::{
     Balancing, KeyOptions, PointsPerWeight, Policy, RingKey, ServiceIdentity, ServiceName,
 };
@@ -189,16 +190,6 @@ fn parse_balancing(text: &str) -> Result<Balancing, String> {
     Balancing::from_name(text).ok_or_else(|| Balancing::ALL.map(Balancing::name).join(", "))
 }
 
-fn parse_split(text: &str) -> Outcome<Vec<Split>> {
-    let part = |part: &str| {
-        let (version, weight) = part.split_once('=')?;
-        Some(Split { version: version.into(), weight: weight.parse().ok()? })
-    };
-    let parts = text.split(',').filter(|text| !text.is_empty());
-    let parts: Option<Vec<Split>> = parts.map(part).collect();
-    parts.ok_or_else(|| Failure::usage(format!("invalid --split {text}: expected RELEASE=WEIGHT,…")))
-}
-
 impl PolicyArguments {
     /// Returns `old` with the given options applied.
     pub(super) fn apply_to(&self, old: &Current) -> Outcome<Current> {
@@ -222,9 +213,7 @@ impl PolicyArguments {
                 "--points-per-weight needs a ring without a minimum size: add --ring-points 0:MAX",
             ));
         }
-        let is_new_ring =
-            after.balancing == Balancing::RingHash && before.balancing != after.balancing && !has_minimum;
-        let points = self.points_per_weight.or(is_new_ring.then_some(PointsPerWeight::Current));
+        let points = self.points_per_weight.or(implied_points(before, after));
         Ok(keys
             .with_ring_key(self.ring_key.unwrap_or(keys.ring_key))
             .with_failover(self.key_failover.unwrap_or(keys.failover))
@@ -237,7 +226,8 @@ impl PolicyArguments {
             policy.balancing = balancing;
         }
         if let Some(split) = &self.split {
-            policy.split = parse_split(split)?;
+            policy.split = parse_split(split)
+                .map_err(|problem| Failure::usage(format!("invalid --split {split}: {problem}")))?;
         }
         if let Some(timeout) = self.request_timeout {
             policy.timeout_ms = milliseconds(timeout);

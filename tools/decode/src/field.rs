@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_decode::{Json, Searched};
-
-use crate::failure::{Failure, Outcome};
+use crate::{Json, Searched};
 
 /// A path, and whether any value has had that field.
 #[derive(Clone, Debug)]
@@ -23,6 +21,10 @@ impl From<&str> for Field {
 }
 
 impl Field {
+    /// The remedy for an error of [`Field::check_understood`].
+    pub const HINT: &str =
+        "write keys and indexes without wildcards or quotes, such as hosts.0.port or hosts[0].port";
+
     pub fn of(&self, value: &Searched<'_>) -> Option<Json> {
         let field = value.field(&self.path);
         let outcome = if field.is_some() { &self.is_found } else { &self.is_missed };
@@ -32,19 +34,13 @@ impl Field {
 
     /// Rejects a path in the syntax of jq, JSONPath or a JSON pointer, which would silently select nothing. This comes
     /// after the search, because a key may have any of those characters.
-    pub fn check_understood(&self) -> Outcome {
+    pub fn check_understood(&self) -> Result<(), String> {
         let is_always_missing =
             self.is_missed.load(Ordering::Relaxed) && !self.is_found.load(Ordering::Relaxed);
         if !is_always_missing || is_plain(&self.path) {
             return Ok(());
         }
-        Err(Failure::usage(format!(
-            "no value has a key like {}, and that is not a supported path",
-            self.path
-        ))
-        .with_hint(
-            "write keys and indexes without wildcards or quotes, such as hosts.0.port or hosts[0].port",
-        ))
+        Err(format!("no value has a key like {}, and that is not a supported path", self.path))
     }
 }
 

@@ -1,8 +1,5 @@
 //! `quorate find`: lists the descendants of a node that match all given conditions.
 
-mod content;
-mod field;
-
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -12,12 +9,11 @@ use quorate_core::id::SessionId;
 use quorate_core::operations::bulk::NodeKind;
 use quorate_core::tree::path::last_name;
 use quorate_core::tree::znode::Stat;
-use quorate_decode::{BYTES_MAX, Gap, Json, Searched};
+use quorate_decode::{BYTES_MAX, Condition, Field, Gap, Json, Query, Searched};
 use quorate_migrate::mirror::Connection;
+use regex_lite::Regex;
 use serde::Serialize;
 
-use self::content::ContentArguments;
-use self::field::Field;
 use crate::context::Context;
 use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
 use crate::failure::{Failure, OTHER, Outcome};
@@ -43,8 +39,25 @@ pub struct FindArguments {
     /// Path of the subtree's root.
     #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
-    #[command(flatten)]
-    content: ContentArguments,
+    /// The whole stored name matches this pattern, in which * is any text and ? any character.
+    #[arg(long, value_name = "PATTERN")]
+    name: Option<String>,
+    /// A part of the stored or the decoded name matches this regular expression.
+    #[arg(long, value_name = "REGEX")]
+    name_regex: Option<Regex>,
+    /// The data contains this text.
+    #[arg(long, value_name = "TEXT")]
+    value: Option<String>,
+    /// A part of the data matches this regular expression. Start it with (?i) to ignore case.
+    #[arg(long, value_name = "REGEX")]
+    value_regex: Option<Regex>,
+    /// The name or the data contains this text.
+    #[arg(long, value_name = "TEXT")]
+    contains: Option<String>,
+    /// A field of JSON or protobuf exists (FIELD), has a value (FIELD=VALUE), or has another (FIELD!=VALUE). May be
+    /// repeated.
+    #[arg(long = "where", value_name = "CONDITION")]
+    conditions: Vec<Condition>,
     /// The data was last set longer ago than this, such as 30d.
     #[arg(long, value_name = "AGE", value_parser = parse_duration)]
     older: Option<Duration>,
@@ -108,6 +121,7 @@ struct MatchJson<'a> {
 /// A search in progress.
 struct Search<'a> {
     arguments: &'a FindArguments,
+    query: Query,
     now_ms: i64,
     decoding: Decoding,
     /// Formats values. In a table, `--data` asks for them decoded even in a pipe.
@@ -121,7 +135,7 @@ struct Search<'a> {
 
 pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
     let top = &arguments.path;
-    let with_data = arguments.content.needs_data() || arguments.data || arguments.field.is_some();
+    let with_data = arguments.query().needs_data() || arguments.data || arguments.field.is_some();
     let mut walk = Walk::start(context, top, usize::MAX, with_data).await?;
     let mut search = Search::new(&arguments, context);
     let admin = match arguments.kind {
@@ -182,6 +196,7 @@ impl<'a> Search<'a> {
         let for_values = DecodingArguments { decode: !arguments.decoding.raw, ..arguments.decoding };
         Search {
             arguments,
+            query: arguments.query(),
             now_ms: now_ms(),
             decoding: Decoding::new(arguments.decoding, &context.output),
             values: Decoding::new(for_values, &context.output),
@@ -195,11 +210,11 @@ impl<'a> Search<'a> {
 
     fn offer(&mut self, node: Candidate<'_>) -> Outcome {
         self.listing.advance();
-        if !self.arguments.matches_metadata(&node, self.now_ms) {
+        if !self.query.matches_metadata(&node.stat, node.kind, self.now_ms) {
             return Ok(());
         }
         let value = Searched::new(node.data, BYTES_MAX);
-        let is_match = self.arguments.content.matches(last_name(node.path), &value);
+        let is_match = self.query.matches(last_name(node.path), &value);
         let field = self.arguments.field.as_ref().filter(|_| is_match).and_then(|field| field.of(&value));
         if !is_match || self.arguments.field.is_some() && field.is_none() {
             self.record_gap(node.path, &value);
@@ -266,26 +281,33 @@ impl<'a> Search<'a> {
         }
         self.decoding.note_names(output);
         self.ranking.note_omitted(output);
-        self.arguments.content.fields().chain(&self.arguments.field).try_for_each(Field::check_understood)
+        let understood =
+            self.query.fields().chain(&self.arguments.field).try_for_each(Field::check_understood);
+        understood.map_err(|problem| Failure::usage(problem).with_hint(Field::HINT))
     }
 }
 
 impl FindArguments {
-    fn matches_metadata(&self, node: &Candidate<'_>, now_ms: i64) -> bool {
-        let age = Duration::from_millis(now_ms.saturating_sub(node.stat.mtime.0).max(0).unsigned_abs());
-        let data_length = u64::from(node.stat.data_length.unsigned_abs());
-        let kind = match node.kind {
-            NodeKind::Persistent => Kind::Persistent,
-            NodeKind::Ephemeral(_) => Kind::Ephemeral,
-            NodeKind::Container => Kind::Container,
-            NodeKind::Ttl(_) => Kind::Ttl,
-        };
-        self.older.is_none_or(|limit| age > limit)
-            && self.newer.is_none_or(|limit| age <= limit)
-            && self.kind.is_none_or(|wanted| wanted == kind)
-            && self.owner.is_none_or(|owner| node.kind == NodeKind::Ephemeral(owner))
-            && self.larger.is_none_or(|limit| data_length > limit)
-            && self.smaller.is_none_or(|limit| data_length < limit)
+    fn query(&self) -> Query {
+        Query {
+            name: self.name.clone(),
+            name_regex: self.name_regex.clone(),
+            value: self.value.clone(),
+            value_regex: self.value_regex.clone(),
+            contains: self.contains.clone(),
+            conditions: self.conditions.clone(),
+            older: self.older,
+            newer: self.newer,
+            kind: self.kind.map(|kind| match kind {
+                Kind::Persistent => "persistent",
+                Kind::Ephemeral => "ephemeral",
+                Kind::Container => "container",
+                Kind::Ttl => "ttl",
+            }),
+            owner: self.owner,
+            larger: self.larger,
+            smaller: self.smaller,
+        }
     }
 }
 
