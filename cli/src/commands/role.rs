@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::config::read;
 use super::create::create_parents;
-use super::ls::{below, children};
+use super::ls::below;
 use super::set::update;
 use crate::api::{AccessClient, Call};
 use crate::context::Context;
@@ -193,11 +193,12 @@ pub async fn run(command: RoleCommand, context: &mut Context) -> Outcome {
                 format!("{}:{} does not have the role {}", normal.scheme, normal.user(), holder.role);
             let is_meant = |line: &Line| matches!(line, Line::Holder(known) if *known == normal || Some(known) == verbatim.as_ref());
             // The caller may lose the right to read the role.
-            let lines =
-                if holder.role == Role::Admin.name() { lines_of(context, &holder.role).await } else { None };
-            let is_last = lines.is_some_and(|lines| {
-                lines.iter().filter(|line| matches!(line, Line::Holder(_))).all(is_meant)
-            });
+            let is_last = holder.role == Role::Admin.name()
+                && lines_of(context, &holder.role)
+                    .await?
+                    .iter()
+                    .filter(|line| matches!(line, Line::Holder(_)))
+                    .all(is_meant);
             remove(context, &holder.role, missing, is_meant).await?;
             if is_last {
                 context.output.warn(
@@ -214,9 +215,7 @@ pub async fn run(command: RoleCommand, context: &mut Context) -> Outcome {
             add_lines(context, &role, &[Line::Allows { permissions, path: scope.path }]).await?;
         }
         RoleCommand::Disallow { role, scope, force } => {
-            let has_rule = lines_of(context, &role)
-                .await
-                .is_some_and(|lines| lines.iter().any(|line| is_rule_for(line, &scope.path)));
+            let has_rule = lines_of(context, &role).await?.iter().any(|line| is_rule_for(line, &scope.path));
             let is_removed = |owner: &str, path: &str| owner == role && path == scope.path;
             if has_rule && !force && would_open(context, &scope.path, is_removed).await? {
                 return Err(Failure::harm(format!(
@@ -268,26 +267,33 @@ pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line])
     Ok(())
 }
 
-/// Returns the holders and rules of a role, or `None` if they cannot be read.
-pub(super) async fn lines_of(context: &mut Context, role: &str) -> Option<Vec<Line>> {
-    let known = children(context, roles::ROOT, true).await.ok()?;
-    let data = known.into_iter().find(|known| known.name == role)?.data;
-    Some(roles::lines(data.as_deref().unwrap_or_default()).flatten().collect())
+/// Returns the holders and rules of a role. One that does not exist has none.
+pub(super) async fn lines_of(context: &mut Context, role: &str) -> Outcome<Vec<Line>> {
+    let lines = all_lines(context).await?.into_iter();
+    Ok(lines.filter(|(name, _)| name == role).map(|(_, line)| line).collect())
+}
+
+/// Returns the holders and rules of all roles, each with its role's name.
+async fn all_lines(context: &mut Context) -> Outcome<Vec<(String, Line)>> {
+    let mut lines = Vec::new();
+    for role in below(context, roles::ROOT, true).await.map_err(with_permission_hint)? {
+        let parsed = roles::lines(role.data.as_deref().unwrap_or_default()).flatten();
+        lines.extend(parsed.map(|line| (role.name.clone(), line)));
+    }
+    Ok(lines)
 }
 
 /// Fails if a first rule would close `path` to every client, because its role has no holder, as after a typing error.
 async fn check_locks_nobody_out(context: &mut Context, role: &str, path: &str) -> Outcome {
-    let has_holder = |lines: Vec<Line>| lines.iter().any(|line| matches!(line, Line::Holder(_)));
-    if Role::ALL.map(Role::name).contains(&role) || lines_of(context, role).await.is_some_and(has_holder) {
-        return Ok(());
-    }
-    // A caller that may not read the roles cannot write the rule either.
-    let Ok(known) = below(context, roles::ROOT, true).await else { return Ok(()) };
-    let mut lines =
-        known.iter().flat_map(|role| roles::lines(role.data.as_deref().unwrap_or_default()).flatten());
-    let is_restricted =
-        lines.any(|line| matches!(line, Line::Allows { path: rule, .. } if covers(&rule, path)));
-    if is_restricted || super::policy::denies_by_default(context).await {
+    let lines = all_lines(context).await?;
+    let is_harmless = lines.iter().any(|(name, line)| match line {
+        Line::Holder(_) => name == role,
+        Line::Allows { path: rule, .. } => covers(rule, path),
+    });
+    if is_harmless
+        || Role::ALL.map(Role::name).contains(&role)
+        || super::policy::denies_by_default(context).await
+    {
         return Ok(());
     }
     Err(Failure::harm(format!(
@@ -309,7 +315,7 @@ fn covers(rule: &str, path: &str) -> bool {
 async fn warn_if_powerless(context: &mut Context, role: &str) {
     let has_no_rule = |lines: Vec<Line>| lines.iter().all(|line| matches!(line, Line::Holder(_)));
     if [Role::Reader, Role::Operator, Role::Admin].iter().all(|known| known.name() != role)
-        && lines_of(context, role).await.is_some_and(has_no_rule)
+        && lines_of(context, role).await.is_ok_and(has_no_rule)
     {
         context.output.warn(&format!(
             "the role {role} is not reader, operator or admin, and has no rule, so it permits nothing yet; \
@@ -329,13 +335,11 @@ pub(super) async fn would_open(
         return Ok(false);
     }
     let mut remaining = Vec::new();
-    for role in below(context, roles::ROOT, true).await.map_err(with_permission_hint)? {
-        for line in roles::lines(role.data.as_deref().unwrap_or_default()).flatten() {
-            if let Line::Allows { path, .. } = line
-                && !is_removed(&role.name, &path)
-            {
-                remaining.push(path);
-            }
+    for (role, line) in all_lines(context).await? {
+        if let Line::Allows { path, .. } = line
+            && !is_removed(&role, &path)
+        {
+            remaining.push(path);
         }
     }
     let mut unchecked = vec![path.to_owned()];

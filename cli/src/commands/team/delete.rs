@@ -20,7 +20,7 @@ pub(super) async fn run(name: &str, context: &mut Context) -> Outcome {
     };
     // A path without a rule is open unless the cluster denies by default, so the admins take the team's rules over.
     let mut inherited = Vec::new();
-    for line in lines_of(context, name).await.unwrap_or_default() {
+    for line in lines_of(context, name).await? {
         if let Line::Allows { path, .. } = line
             && would_open(context, &path, |role, _| role == name).await?
         {
