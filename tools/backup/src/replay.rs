@@ -147,15 +147,14 @@ pub async fn state_at(store: &Store, point: RestorePoint, report: &dyn Report) -
 /// Fails if the store is unavailable, or if a key is missing. Later files may be damaged, which can be why an earlier point was chosen.
 pub async fn keep_irreversible_changes(store: &Store, state: &mut State, report: &dyn Report) -> Result {
     let (stored, _) = forks::split(store.list().await?, i64::MAX);
-    let mut attempt =
-        Attempt { store, stored: &stored, point: RestorePoint::Newest, report, damage: Vec::new() };
+    let mut attempt = Attempt { store, stored, point: RestorePoint::Newest, report, damage: Vec::new() };
     let mut later = None;
     let replayed = async {
         let replay = later.insert(attempt.load_newest_snapshot().await?);
         attempt.replay_log(replay).await?;
         match attempt.ends_at_point(replay) {
             true => Ok(()),
-            false => Err(attempt.failure(gap_after(&stored, replay.index))),
+            false => Err(attempt.failure(gap_after(&attempt.stored, replay.index))),
         }
     };
     match replayed.await {
@@ -190,11 +189,11 @@ pub(super) async fn rebuild(
     let at_ms = if let RestorePoint::Time(time) = point { time } else { i64::MAX };
     let (stored, abandoned) = forks::split(store.list().await?, at_ms);
     let point = point.within(&ranges(&stored));
-    let mut attempt = Attempt { store, stored: &stored, point, report, damage: Vec::new() };
+    let mut attempt = Attempt { store, stored, point, report, damage: Vec::new() };
     let mut replay = attempt.load_newest_snapshot().await?;
     let is_reached = attempt.replay_log(&mut replay).await? || attempt.ends_at_point(&replay);
     if !is_reached {
-        return Err(attempt.failure(gap_after(&stored, replay.index)));
+        return Err(attempt.failure(gap_after(&attempt.stored, replay.index)));
     }
     let mut warnings: Vec<String> =
         attempt.damage.iter().map(|damage| format!("{damage}; skipped")).collect();
@@ -208,7 +207,7 @@ pub(super) async fn rebuild(
 /// An attempt to rebuild, from a backup's files, the cluster's state at a given time or zxid.
 struct Attempt<'a> {
     store: &'a Store,
-    stored: &'a [StoredObject],
+    stored: Vec<StoredObject>,
     point: RestorePoint,
     report: &'a dyn Report,
     /// The damaged files found so far.
@@ -219,10 +218,17 @@ impl Attempt<'_> {
     /// Starts a replay from the newest intact snapshot that is not after the restore point.
     async fn load_newest_snapshot(&mut self) -> Result<Replay> {
         self.report.set_status("reading a snapshot");
-        for StoredObject { object, .. } in self.stored.iter().rev() {
+        for StoredObject { object, .. } in self.stored.clone().iter().rev() {
             if object.is_snapshot() && self.point.is_at_or_after(object) {
                 match load_snapshot(self.store, object).await? {
-                    Ok(state) => return Ok(Replay::new(state, object.last())),
+                    Ok(state) => {
+                        // Only an abandoned history has a higher index at an earlier time.
+                        let is_abandoned = |other: &Object| {
+                            other.last() > object.last() && forks::is_older(other, state.time().0)
+                        };
+                        self.stored.retain(|file| !is_abandoned(&file.object));
+                        return Ok(Replay::new(state, object.last()));
+                    }
                     Err(damage) => self.damage.push(damage),
                 }
             }
@@ -298,7 +304,7 @@ impl Attempt<'_> {
         match (damage.is_empty(), gap) {
             (true, None) => Error::not_found(format!(
                 "the backup does not cover {point}; restorable: {}",
-                describe(&ranges(self.stored))
+                describe(&ranges(&self.stored))
             )),
             (true, Some(gap)) => {
                 Error::other(format!("cannot restore {point}: {gap}; {}", self.still_restorable()))
@@ -314,6 +320,6 @@ impl Attempt<'_> {
     }
 
     fn still_restorable(&self) -> String {
-        format!("still restorable: {}", describe(&ranges(&intact(self.stored, &self.damage))))
+        format!("still restorable: {}", describe(&ranges(&intact(&self.stored, &self.damage))))
     }
 }

@@ -1,6 +1,5 @@
 //! `quorate backup run`: runs the archiver until a signal arrives, and prints its events.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
@@ -59,7 +58,7 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let keys = encryption.keys()?;
     let options = Options { name, every, snapshot_every, keep, once, new_snapshot, adopt };
     let location = location::parse(&to, &context.output)?;
-    let reporter = Rc::new(Reporter::new(context.output, "{spinner} {msg}").ticking());
+    let reporter = Reporter::new(context.output, "{spinner} {msg}").ticking();
     let on_event = |event| {
         let shown = reporter.show(&event, |style| render(style, &event, keep.unwrap_or_default()));
         shown.map_err(|failure| match failure {
@@ -68,7 +67,7 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
         })
     };
     let archiver =
-        Archiver::open(&mut context.api.admin, location, keys, options, reporter.clone(), &on_event).await?;
+        Archiver::open(&mut context.api.admin, location, keys, options, &reporter, &on_event).await?;
     let mut signals = Signals::new()?;
     Ok(archiver.run(signals.next()).await?)
 }

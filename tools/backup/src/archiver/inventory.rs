@@ -53,6 +53,12 @@ impl Inventory {
         self.sizes.contains_key(object)
     }
 
+    /// Returns the files that a restore of the latest point reads, beginning with its snapshot.
+    pub fn needed(&self) -> Vec<StoredObject> {
+        let needed = self.sizes.iter().filter(|(object, _)| self.is_needed(object));
+        needed.map(|(object, &bytes)| StoredObject { object: object.clone(), bytes }).collect()
+    }
+
     /// Returns whether a file has changed its size since this job first saw it.
     pub fn has_changed(&self, file: &StoredObject) -> bool {
         self.sizes.get(&file.object).is_some_and(|bytes| *bytes != file.bytes)

@@ -1,19 +1,12 @@
 //! Deletes the files that an intact newer snapshot has made unnecessary.
 
-use std::io::{BufRead, BufReader};
-use std::time::Duration;
-
-use tokio::time::timeout;
-
 use super::inventory::Inventory;
+use super::verification::is_damaged;
 use crate::store::{Store, StoredObject};
-use crate::summarizer::Summarizer;
-use crate::{Report, Result, now_ms};
+use crate::{Report, Result, forks};
 
 /// The sizes of two encryptions of one snapshot differ by less than this, because age pads its header at random.
 const PADDING_BYTES_MAX: u64 = 512;
-/// The operator is told of a verification that takes longer than this.
-const SLOW_VERIFICATION: Duration = Duration::from_secs(10);
 
 /// The number and the total size of deleted files.
 #[derive(Default)]
@@ -22,18 +15,19 @@ pub struct Deleted {
     pub bytes: u64,
 }
 
-/// Deletes the files before the last intact snapshot that precedes the retention period `keep`. All times within that
-/// period can be restored from that snapshot.
+/// Deletes the files before the last intact snapshot that is not later than `oldest_ms`. All times from then on can be
+/// restored from that snapshot.
 pub async fn prune(
     store: &Store,
-    keep: Duration,
+    oldest_ms: i64,
     inventory: &Inventory,
     report: &dyn Report,
 ) -> Result<Deleted> {
-    let stored = store.list().await?;
-    let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
+    // A snapshot of an abandoned history replaces nothing, although its index may be the highest.
+    let (stored, _) = forks::split(store.list().await?, i64::MAX);
     // Snapshots sort first.
-    let last = stored.iter().rposition(|file| file.object.is_snapshot() && file.object.time_ms() <= oldest);
+    let last =
+        stored.iter().rposition(|file| file.object.is_snapshot() && file.object.time_ms() <= oldest_ms);
     let expired = &stored[..last.map_or(0, |last| last + 1)];
     let mut deleted = Deleted::default();
     let Some(needed) = last_intact(store, expired, inventory, report).await? else { return Ok(deleted) };
@@ -75,39 +69,4 @@ async fn last_intact<'a>(
         }
     }
     Ok(snapshots.first())
-}
-
-/// Returns whether a snapshot fails its checksums, and warns if that is slow or impossible to find out. An encrypted
-/// snapshot passes, because its checksums need the private key.
-pub async fn is_damaged(store: &Store, snapshot: &StoredObject, report: &dyn Report) -> Result<bool> {
-    let warn = |reason: &str| {
-        report.warn(&format!("it is unknown whether {} is intact: {reason}", snapshot.object.name()));
-    };
-    let mut verification = std::pin::pin!(fails_checksums(store, snapshot));
-    let result = match timeout(SLOW_VERIFICATION, &mut verification).await {
-        Ok(result) => result,
-        Err(_) => {
-            warn("it is still being read");
-            verification.await
-        }
-    };
-    result.inspect_err(|failure| warn(&failure.to_string()))
-}
-
-async fn fails_checksums(store: &Store, snapshot: &StoredObject) -> Result<bool> {
-    if store.label(snapshot).await?.is_some() {
-        return Ok(false);
-    }
-    let mut summarizer = Summarizer::default();
-    if let Ok(file) = store.fetch(&snapshot.object).await? {
-        let mut reader = BufReader::with_capacity(1 << 20, file);
-        while let Ok(part @ [_, ..]) = reader.fill_buf() {
-            summarizer.push(part);
-            let length = part.len();
-            reader.consume(length);
-            // The log stream shares this thread.
-            tokio::task::yield_now().await;
-        }
-    }
-    Ok(summarizer.finish().is_err())
 }

@@ -1,50 +1,67 @@
 //! Reads what a starting job needs to know about the existing backup.
 
-use super::continuity::Tail;
-use super::snapshots::LastSnapshot;
+use std::time::Duration;
+
+use super::continuity::{LastEntry, Tail};
+use crate::load::load_segment;
 use crate::ranges::gap_after_last_range;
 use crate::store::{Store, StoredObject};
-use crate::{Report, Result};
+use crate::{Report, Result, forks};
 
 /// The state of a backup when a job starts.
 pub struct Survey {
-    /// All files, sorted.
+    /// The files of the newest history, sorted.
     pub stored: Vec<StoredObject>,
     pub tail: Tail,
-    pub snapshot: LastSnapshot,
-    /// The log index that continues the backup, or `None` if the backup has no snapshot.
+    /// The log index that continues the backup, or `None` if it is empty.
     pub next: Option<u64>,
+    /// The age of the newest snapshot, if there is one.
+    pub snapshot_age: Option<Duration>,
+    /// Whether the keys have changed. Until the next snapshot, every restore needs an old key.
+    pub has_old_keys: bool,
     /// Whether the newest files follow a gap, and so cannot be restored.
     pub has_gap: bool,
 }
 
 impl Survey {
     /// Lists the backup, and reads its last segment and the labels of its newest files.
-    pub async fn read(store: &Store, is_adopted: bool, report: &dyn Report) -> Result<Survey> {
-        let stored = store.list().await?;
-        let tail = Tail::read(store, &stored, is_adopted).await?;
-        let newest = stored.iter().rfind(|file| file.object.is_snapshot());
-        let later_files = stored
-            .iter()
-            .filter(|file| newest.is_some_and(|newest| newest.object.last() < file.object.last()));
-        // A job with other keys may have stored segments, and stopped before its snapshot.
-        let last_segment = later_files.clone().max_by_key(|file| file.object.last());
-        let has_old_keys =
-            has_new_keys(store, newest, report).await? || has_new_keys(store, last_segment, report).await?;
-        let snapshot = LastSnapshot {
-            time_ms: newest.map_or(0, |newest| newest.object.time_ms()),
-            bytes: newest.map_or(0, |newest| newest.bytes),
-            log_bytes: later_files.map(|file| file.bytes).sum(),
-            is_own: false,
-            has_old_keys,
+    pub async fn read(store: &Store, now_ms: i64, report: &dyn Report) -> Result<Survey> {
+        let (stored, _) = forks::split(store.list().await?, i64::MAX);
+        let snapshot = stored.iter().rfind(|file| file.object.is_snapshot());
+        let segments = stored.iter().filter(|file| !file.object.is_snapshot());
+        let segment = segments.max_by_key(|file| file.object.last());
+        let index = stored.iter().map(|file| file.object.last()).max().unwrap_or(0);
+        let entry = match segment {
+            Some(segment) => last_entry(store, segment).await?,
+            None => None,
         };
-        let next = last_segment.or(newest).map(|last| last.object.last() + 1);
+        // A job with other keys may have stored segments, and stopped before its snapshot.
+        let later_segment = segment.filter(|_| snapshot.is_some_and(|file| file.object.last() < index));
+        let has_old_keys = has_new_keys(store, snapshot, report).await?
+            || has_new_keys(store, later_segment, report).await?;
         let gap = gap_after_last_range(&stored);
         if let Some(gap) = &gap {
             report.warn(&format!("{gap}; taking a new snapshot"));
         }
-        Ok(Survey { stored, tail, snapshot, next, has_gap: gap.is_some() })
+        let age = |file: &StoredObject| u64::try_from(now_ms - file.object.time_ms()).unwrap_or(0);
+        Ok(Survey {
+            tail: Tail { index, entry },
+            // A job that was killed right after a snapshot has not stored the log up to it.
+            next: segment.or(snapshot).map(|file| file.object.last() + 1),
+            snapshot_age: snapshot.map(age).map(Duration::from_millis),
+            has_old_keys,
+            has_gap: gap.is_some(),
+            stored,
+        })
     }
+}
+
+async fn last_entry(store: &Store, segment: &StoredObject) -> Result<Option<LastEntry>> {
+    let hash = match store.check_label(segment).await? {
+        Some(label) => label.last_entry,
+        None => load_segment(store, &segment.object).await?.ok().and_then(|entries| entries.last_entry()),
+    };
+    Ok(hash.map(LastEntry::Stored))
 }
 
 /// Returns whether the `newest` snapshot or segment has other keys than new files get, and then warns of that.

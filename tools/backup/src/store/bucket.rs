@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -145,10 +146,10 @@ impl Bucket {
         }
     }
 
-    /// Reads the first bytes of an object.
-    pub async fn read_start(&self, name: &str, bytes: u64) -> Result<Vec<u8>> {
-        match self.store.get_range(&self.key(name), 0..bytes).await {
-            Ok(start) => Ok(start.to_vec()),
+    /// Reads the bytes of an object.
+    pub async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
+        match self.store.get_range(&self.key(name), range).await {
+            Ok(bytes) => Ok(bytes.to_vec()),
             // An object that was pruned or moved to cold storage must not keep the backup from adding new ones.
             Err(StoreError::NotFound { .. } | StoreError::PermissionDenied { .. }) => Ok(Vec::new()),
             Err(error) => Err(self.failed_on("read", name, &error)),

@@ -1,7 +1,8 @@
 //! Stores a backup in a dedicated local directory.
 
 use std::fs::{File, TryLockError};
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -74,12 +75,15 @@ impl Directory {
         }
     }
 
-    /// Reads the first bytes of a file.
-    pub fn read_start(&self, name: &str, bytes: u64) -> Vec<u8> {
-        let mut start = Vec::new();
+    /// Reads some bytes of a file.
+    pub fn read_range(&self, name: &str, range: Range<u64>) -> Vec<u8> {
+        let mut bytes = Vec::new();
         // An unreadable file must not keep the backup from adding intact ones.
-        let _ = File::open(self.path(name)).and_then(|file| file.take(bytes).read_to_end(&mut start));
-        start
+        let _ = File::open(self.path(name)).and_then(|mut file| {
+            file.seek(SeekFrom::Start(range.start))?;
+            file.take(range.end - range.start).read_to_end(&mut bytes)
+        });
+        bytes
     }
 
     /// Returns the size of a file, or `None` if it does not exist.

@@ -9,6 +9,7 @@ mod response;
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -159,13 +160,18 @@ impl Store {
 
     /// Returns the first bytes of a file, which hold its label, or none if it cannot be read.
     pub(crate) async fn start(&self, file: &StoredObject) -> Result<Vec<u8>> {
-        let name = file.object.name();
+        self.read_range(&file.object, 0..Label::BYTES_MAX.min(file.bytes)).await
+    }
+
+    /// Returns some bytes of a file, or none if it cannot be read.
+    pub(crate) async fn read_range(&self, object: &Object, range: Range<u64>) -> Result<Vec<u8>> {
+        let name = object.name();
         Ok(match &self.backend {
             // S3 rejects any range of an empty object.
-            _ if file.bytes == 0 => Vec::new(),
-            Backend::Directory(directory) => directory.read_start(&name, Label::BYTES_MAX),
+            _ if range.is_empty() => Vec::new(),
+            Backend::Directory(directory) => directory.read_range(&name, range),
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.read_start(&name, Label::BYTES_MAX.min(file.bytes)).await?,
+            Backend::Bucket(bucket) => bucket.read_range(&name, range).await?,
         })
     }
 
