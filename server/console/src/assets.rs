@@ -8,40 +8,20 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The URL path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 31] = [
-    ("/", HTML, include_str!("assets/index.html")),
-    ("/console.css", CSS, include_str!("assets/console.css")),
-    ("/console.js", SCRIPT, include_str!("assets/console.js")),
-    ("/common.js", SCRIPT, include_str!("assets/common.js")),
-    ("/view.js", SCRIPT, include_str!("assets/view.js")),
-    ("/live.js", SCRIPT, include_str!("assets/live.js")),
-    ("/dialog.js", SCRIPT, include_str!("assets/dialog.js")),
-    ("/account.js", SCRIPT, include_str!("assets/account.js")),
-    ("/cluster.js", SCRIPT, include_str!("assets/cluster.js")),
-    ("/charts.js", SCRIPT, include_str!("assets/charts.js")),
-    ("/tree.js", SCRIPT, include_str!("assets/tree.js")),
-    ("/treeview.js", SCRIPT, include_str!("assets/treeview.js")),
-    ("/outline.js", SCRIPT, include_str!("assets/outline.js")),
-    ("/branch.js", SCRIPT, include_str!("assets/branch.js")),
-    ("/previews.js", SCRIPT, include_str!("assets/previews.js")),
-    ("/node.js", SCRIPT, include_str!("assets/node.js")),
-    ("/json.js", SCRIPT, include_str!("assets/json.js")),
-    ("/value.js", SCRIPT, include_str!("assets/value.js")),
-    ("/yaml.js", SCRIPT, include_str!("assets/yaml.js")),
-    ("/actions.js", SCRIPT, include_str!("assets/actions.js")),
-    ("/editor.js", SCRIPT, include_str!("assets/editor.js")),
-    ("/diff.js", SCRIPT, include_str!("assets/diff.js")),
-    ("/search.js", SCRIPT, include_str!("assets/search.js")),
-    ("/sizes.js", SCRIPT, include_str!("assets/sizes.js")),
-    ("/history.js", SCRIPT, include_str!("assets/history.js")),
-    ("/services.js", SCRIPT, include_str!("assets/services.js")),
-    ("/balancing.js", SCRIPT, include_str!("assets/balancing.js")),
-    ("/locks.js", SCRIPT, include_str!("assets/locks.js")),
-    ("/sessions.js", SCRIPT, include_str!("assets/sessions.js")),
-    ("/activity.js", SCRIPT, include_str!("assets/activity.js")),
-    ("/configuration.js", SCRIPT, include_str!("assets/configuration.js")),
-];
+/// Lists the URL path, content type and content of the page, its styles and the named scripts.
+macro_rules! assets {
+    ($($name:literal)*) => {&[
+        ("/", HTML, include_str!("assets/index.html")),
+        ("/console.css", CSS, include_str!("assets/console.css")),
+        $((concat!("/", $name, ".js"), SCRIPT, include_str!(concat!("assets/", $name, ".js")))),*
+    ]};
+}
+
+const ASSETS: &[(&str, &str, &str)] = assets!(
+    "console" "common" "view" "live" "dialog" "account" "cluster" "charts" "tree" "treeview"
+    "outline" "branch" "previews" "node" "json" "value" "yaml" "actions" "editor" "diff"
+    "search" "sizes" "history" "services" "balancing" "locks" "sessions" "activity" "configuration"
+);
 
 /// Serves the static file at `uri`, or responds with 404.
 pub fn asset(uri: &Uri) -> Response {

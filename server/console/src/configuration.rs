@@ -9,7 +9,8 @@ use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::Child;
 use quorate_core::registry::configuration::{self, ROOT};
 use quorate_core::tree::znode::{CreateMode, Stat};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::request::{JsonResult, Principal, WriteJson, conflict};
 use crate::writes::unchanged;
@@ -23,50 +24,17 @@ pub struct SettingsQuery {
     after: Option<String>,
 }
 
-/// One page of configuration values, ordered by name.
-#[derive(Debug, Serialize)]
-pub struct SettingsJson {
-    settings: Vec<SettingJson>,
-    more: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct SettingJson {
-    name: String,
-    revision: u32,
-    changed_ms: i64,
-}
-
 /// The query of `GET /api/setting`.
 #[derive(Debug, Deserialize)]
 pub struct SettingQuery {
     name: String,
 }
 
-/// A value, and its revisions, newest first.
-#[derive(Debug, Serialize)]
-pub struct RevisionsJson {
-    /// The value itself. The history lacks it if its node was written directly.
-    current: RevisionJson,
-    revisions: Vec<RevisionJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct RevisionJson {
-    revision: u32,
-    zxid: u64,
-    time_ms: i64,
-    bytes: usize,
-    /// The revision's content, or `None` if it is not valid UTF-8.
-    text: Option<String>,
-}
-
-impl RevisionJson {
-    fn new(revision: u32, data: Option<Bytes>, stat: Stat) -> RevisionJson {
-        let data = data.unwrap_or_default();
-        let (zxid, time_ms) = (stat.mzxid.0, stat.mtime.0);
-        RevisionJson { revision, zxid, time_ms, bytes: data.len(), text: String::from_utf8(data.into()).ok() }
-    }
+/// Describes a revision. Its text is null if it is not UTF-8.
+fn describe(revision: u32, data: Option<Bytes>, stat: Stat) -> Value {
+    let data = data.unwrap_or_default();
+    let text = str::from_utf8(&data).ok();
+    json!({ "revision": revision, "zxid": stat.mzxid.0, "time_ms": stat.mtime.0, "bytes": data.len(), "text": text })
 }
 
 /// The query of `PUT /api/setting`: a value's name and the zxid that last changed it, which is 0 for a new value.
@@ -86,29 +54,26 @@ pub struct RollbackQuery {
 }
 
 /// Returns one page of configuration values.
-pub async fn settings(principal: Principal, query: SettingsQuery) -> JsonResult<SettingsJson> {
+pub async fn settings(principal: Principal, query: SettingsQuery) -> JsonResult {
     let (children, more) = list_or_empty(&principal, ROOT, query.after, PAGE_SIZE, false).await?;
     let settings = children.into_iter().filter_map(|child| {
         let stat = child.stat?;
-        Some(SettingJson {
-            name: child.name,
-            revision: configuration::revision_of(stat.version),
-            changed_ms: stat.mtime.0,
-        })
+        let revision = configuration::revision_of(stat.version);
+        Some(json!({ "name": child.name, "revision": revision, "changed_ms": stat.mtime.0 }))
     });
-    Ok(Json(SettingsJson { settings: settings.collect(), more }))
+    Ok(Json(json!({ "settings": Vec::from_iter(settings), "more": more })))
 }
 
-/// Returns a value and its retained revisions.
-pub async fn setting(principal: Principal, SettingQuery { name }: SettingQuery) -> JsonResult<RevisionsJson> {
+/// Returns a value and its retained revisions, newest first. They lack the value if its node was written directly.
+pub async fn setting(principal: Principal, SettingQuery { name }: SettingQuery) -> JsonResult {
     let path = configuration::path(&name)?;
     let (data, stat) = principal.get(&path).await?;
     let (revisions, _) = list_or_empty(&principal, &path, None, 0, true).await?;
     let revisions = revisions.into_iter().rev().filter_map(|child| {
-        Some(RevisionJson::new(configuration::parse_revision(&child.name)?, child.data, child.stat?))
+        Some(describe(configuration::parse_revision(&child.name)?, child.data, child.stat?))
     });
-    let current = RevisionJson::new(configuration::revision_of(stat.version), data, stat);
-    Ok(Json(RevisionsJson { current, revisions: revisions.collect() }))
+    let current = describe(configuration::revision_of(stat.version), data, stat);
+    Ok(Json(json!({ "current": current, "revisions": Vec::from_iter(revisions) })))
 }
 
 /// Sets a value if it is still the one that the user saw.

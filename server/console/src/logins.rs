@@ -16,7 +16,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::environment::Environment;
-use serde::Serialize;
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::ConsoleFrontend;
@@ -99,28 +99,8 @@ fn key_in(headers: &HeaderMap) -> Option<&str> {
         .find_map(|cookie| cookie.strip_prefix(&name)?.strip_prefix('='))
 }
 
-/// The response of `GET /api/me`: the caller's identities and the features available to it.
-#[derive(Debug, Serialize)]
-pub struct MeJson {
-    /// The caller's identities as `scheme:id`.
-    names: Vec<String>,
-    /// Whether this console allows writes.
-    may_write: bool,
-    /// Whether this connection is secure enough to send a password.
-    may_log_in: bool,
-    /// The cluster's name, for the page's header.
-    cluster_name: String,
-    is_logged_in: bool,
-    /// Why the login in the request's cookie has ended.
-    login_ended: Option<String>,
-    is_reader: bool,
-    is_operator: bool,
-    /// Why this member's data may be out of date.
-    stale: Option<String>,
-}
-
-/// Returns the caller's identities and whether it may write and log in.
-pub async fn me(principal: Principal, _: NoQuery) -> JsonResult<MeJson> {
+/// Returns the caller's identities and rights, and why this member's data may be out of date.
+pub async fn me(principal: Principal, _: NoQuery) -> JsonResult {
     let availability = principal.coordinator().availability();
     let stale = match availability.serving() {
         Serving::Stale(reason) => Some(reason.to_string()),
@@ -130,17 +110,17 @@ pub async fn me(principal: Principal, _: NoQuery) -> JsonResult<MeJson> {
             .map(|age| format!("no quorum has confirmed the member's data for {} s", age.as_secs())),
     };
     let acts_as = |role| principal.coordinator().authorizer().acts_as(role, &principal.identities);
-    Ok(Json(MeJson {
-        is_logged_in: principal.login == Some(Ok(())),
-        login_ended: principal.login.clone().and_then(Result::err),
-        is_reader: acts_as(Role::Reader),
-        is_operator: acts_as(Role::Operator),
-        stale,
-        names: principal.names(),
-        may_write: principal.frontend.may_write,
-        may_log_in: principal.is_secure,
-        cluster_name: principal.frontend.cluster_name.to_string(),
-    }))
+    Ok(Json(json!({
+        "names": principal.names(),
+        "is_logged_in": principal.login == Some(Ok(())),
+        "login_ended": principal.login.clone().and_then(Result::err),
+        "is_reader": acts_as(Role::Reader),
+        "is_operator": acts_as(Role::Operator),
+        "may_write": principal.frontend.may_write,
+        "may_log_in": principal.is_secure,
+        "cluster_name": *principal.frontend.cluster_name,
+        "stale": stale,
+    })))
 }
 
 /// An empty response that sets a cookie.

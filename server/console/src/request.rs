@@ -386,4 +386,4 @@ pub struct WriteJson {
 }
 
 /// The result of a handler that responds with JSON.
-pub type JsonResult<T> = Result<Json<T>, ApiError>;
+pub type JsonResult<T = serde_json::Value> = Result<Json<T>, ApiError>;

@@ -16,7 +16,8 @@ use quorate_core::ring::movement::movement;
 use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
 use quorate_runtime::threads::long_work;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::request::{ApiError, JsonResult, Principal};
 use crate::services::NameQuery;
@@ -47,71 +48,20 @@ pub struct MovesQuery {
     weight: u32,
 }
 
-/// The instances responsible for a key.
-#[derive(Debug, Serialize)]
-pub struct OwnerJson {
-    /// The key's owner, followed by its fallbacks in order.
-    owners: Vec<String>,
-    /// The id of the draining instance, if any, that is still responsible for the key. The key's new owner
-    /// must not take it over until that instance has deregistered.
-    handing_over: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shard: Option<ShardJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shards: Option<ShardsJson>,
+fn describe_shard(shard: Shard) -> Value {
+    let moving_to = shard.moving_to.map(|entry| entry.instance.id.clone());
+    json!({ "number": shard.number, "holder": shard.holder.map(|holder| holder.id), "moving_to": moving_to })
 }
 
-/// One shard of a sharded service.
-#[derive(Debug, Serialize)]
-struct ShardJson {
-    number: u32,
-    holder: Option<Arc<str>>,
-    moving_to: Option<String>,
-}
-
-impl From<Shard> for ShardJson {
-    fn from(shard: Shard) -> ShardJson {
-        let moving_to = shard.moving_to.map(|entry| entry.instance.id.clone());
-        ShardJson { number: shard.number, holder: shard.holder.map(|holder| holder.id), moving_to }
-    }
-}
-
-/// All shards of a service.
-#[derive(Debug, Serialize)]
-struct ShardsJson {
-    count: u32,
-    /// Each holder, with its number of shards.
-    held: Vec<(Arc<str>, usize)>,
-    unheld: u32,
-    moving: usize,
-    /// The first [`MOVES_MAX`] shards that are moving.
-    moves: Vec<ShardJson>,
-}
-
-impl ShardsJson {
-    fn new(map: &ShardMap) -> ShardsJson {
-        let summary = map.summary();
-        ShardsJson {
-            count: map.count(),
-            held: summary.held.into_iter().map(|(id, shards)| (id, shards.len())).collect(),
-            unheld: summary.unheld,
-            moving: summary.moves.len(),
-            moves: summary.moves.into_iter().take(MOVES_MAX).map(Into::into).collect(),
-        }
-    }
-}
-
-/// The estimated key movement of a weight change.
-#[derive(Debug, Serialize)]
-pub struct MovesJson {
-    /// The share of keys that change owner, in thousandths.
-    moved: u64,
-    /// Each instance that receives keys, with its share of all keys in thousandths.
-    to: Vec<(Arc<str>, u64)>,
-    /// Whether the ring would have no instance left.
-    is_last: bool,
-    /// The number of shards that the instance holds, if the service is sharded.
-    shards: Option<usize>,
+fn describe_shards(map: &ShardMap) -> Value {
+    let summary = map.summary();
+    json!({
+        "count": map.count(),
+        "held": Vec::from_iter(summary.held.iter().map(|(id, shards)| (id, shards.len()))),
+        "unheld": summary.unheld,
+        "moving": summary.moves.len(),
+        "moves": Vec::from_iter(summary.moves.into_iter().take(MOVES_MAX).map(describe_shard)),
+    })
 }
 
 /// Renders the ring as an SVG image.
@@ -125,30 +75,31 @@ pub async fn picture(
 }
 
 /// Returns a key's owner and fallbacks. For a sharded service, adds the key's shard and a summary of all shards.
-pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
+pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult {
     let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
     let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
     let (directory, identities) = (principal.directory(), &principal.identities);
-    let shards = directory.with_shards(&service, identities, ShardsJson::new).await?;
-    Ok(Json(OwnerJson {
-        shard: directory.locate_shard(&service, query.key.as_bytes(), identities)?.map(Into::into),
-        shards,
-        owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
-        handing_over: handing_over.map(|entry| entry.instance.id.clone()),
-    }))
+    let shards = directory.with_shards(&service, identities, describe_shards).await?;
+    Ok(Json(json!({
+        "owners": Vec::from_iter(owners.into_iter().map(|entry| &entry.instance.id)),
+        // The key's new owner must not take it over until this draining instance has deregistered.
+        "handing_over": handing_over.map(|entry| &entry.instance.id),
+        "shard": directory.locate_shard(&service, query.key.as_bytes(), identities)?.map(describe_shard),
+        "shards": shards,
+    })))
 }
 
-/// Estimates which keys move if an instance's weight changes or the instance is removed.
-pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
+/// Estimates which keys move if an instance's weight changes or the instance is removed, in thousandths of all keys.
+pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult {
     let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
     let held =
         principal.directory().with_shards(&service, &principal.identities, |map| map.summary().held).await?;
     let shards = held.map(|held| held.get(query.instance.as_str()).map_or(0, Vec::len));
-    Ok(Json(MovesJson { shards, ..long_work(|| estimate_moves(&service, &query)).await }))
+    Ok(Json(long_work(|| estimate_moves(&service, &query, shards)).await))
 }
 
-fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
+fn estimate_moves(service: &Service, query: &MovesQuery, held_shards: Option<usize>) -> Value {
     let now = service.ring().ring.clone();
     let changed =
         now.members().iter().filter_map(|member| match (*member.id == *query.instance, query.weight) {
@@ -164,12 +115,12 @@ fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
     for ((_, owner), keys) in &moved.flows {
         *to.entry(owner.clone()).or_default() += keys;
     }
-    MovesJson {
-        is_last: then.members().is_empty() && !now.members().is_empty(),
-        shards: None,
-        moved: permille(moved.moved),
-        to: to.into_iter().map(|(owner, keys)| (owner, permille(keys))).collect(),
-    }
+    json!({
+        "moved": permille(moved.moved),
+        "to": Vec::from_iter(to.into_iter().map(|(owner, keys)| (owner, permille(keys)))),
+        "is_last": then.members().is_empty() && !now.members().is_empty(),
+        "shards": held_shards,
+    })
 }
 
 async fn service_with_rings(

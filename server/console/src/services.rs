@@ -9,7 +9,7 @@ use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::exclusion::{Candidate, Exclusion, is_routed};
-use quorate_core::registry::instance::{Health, Mode, WEIGHT_MAX};
+use quorate_core::registry::instance::{Mode, WEIGHT_MAX};
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::policy::{Balancing, Policy};
 use quorate_core::registry::policy_edit::{Releases, implied_points, parse_split};
@@ -17,10 +17,10 @@ use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Entry, ParsedEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::policies::{Expected, PolicyParts};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::request::{JsonResult, Principal, WriteJson, conflict, fingerprint, number};
-use crate::tree::owner;
 
 /// The maximum number of services in one response.
 const SERVICES_PAGE: usize = 200;
@@ -64,27 +64,6 @@ impl InstanceFilter {
     }
 }
 
-/// One page of services, ordered by name.
-#[derive(Debug, Serialize)]
-pub struct ServicesJson {
-    services: Vec<ServiceJson>,
-    more: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct ServiceJson {
-    namespace: String,
-    service: String,
-    /// The name that a client of Consul's API registered.
-    registered_as: Option<String>,
-    /// The number of instances with each status.
-    statuses: BTreeMap<&'static str, usize>,
-    zones: Vec<String>,
-    /// Whether the search matches only instances, and not the service's name.
-    is_found_by_instance: bool,
-    is_panicking: bool,
-}
-
 /// The query of `GET /api/service`.
 #[derive(Debug, Deserialize)]
 pub struct ServiceQuery {
@@ -101,70 +80,6 @@ pub struct ServiceQuery {
     zone: String,
     #[serde(flatten)]
     filter: InstanceFilter,
-}
-
-/// One page of a service's instances, ordered by id.
-#[derive(Debug, Serialize)]
-pub struct InstancesJson {
-    policy: PolicyJson,
-    is_sharded: bool,
-    /// The numbers of instances: all, those with a share of the traffic, and those that match the query.
-    total: usize,
-    receivers: usize,
-    matching: usize,
-    /// The names of all load-balancing algorithms.
-    balancings: Vec<&'static str>,
-    is_panicking: bool,
-    instances: Vec<InstanceJson>,
-    more: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct InstanceJson {
-    id: String,
-    seen: String,
-    /// The id and node that a client of Consul's API registered.
-    registered_as: Option<(String, String)>,
-    endpoint: String,
-    region: String,
-    zone: String,
-    status: &'static str,
-    reason: String,
-    weight: u32,
-    /// The reported load, in thousandths of the instance's capacity.
-    load: Option<u32>,
-    version: String,
-    metadata: BTreeMap<String, String>,
-    tags: Vec<String>,
-    /// The share of requests, from 0 to 1, that this instance is expected to receive from a client in the
-    /// query's zone.
-    traffic: f64,
-    /// Why that share is 0.
-    no_traffic: Option<String>,
-    checks: Vec<CheckJson>,
-    owner: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct CheckJson {
-    id: String,
-    health: Health,
-    /// The output of the check's last run or, if that is unavailable, the reason for its last change of
-    /// health.
-    output: String,
-}
-
-/// The most commonly changed fields of a service policy. `quorate service policy` can change all fields.
-#[derive(Debug, Serialize)]
-struct PolicyJson {
-    /// The zxid that last changed the policy, or 0 if the caller sees the default.
-    seen: u64,
-    balancing: &'static str,
-    split: String,
-    /// The request timeout in milliseconds. 0 means no timeout.
-    timeout_ms: u32,
-    is_zone_aware: bool,
-    routes: usize,
 }
 
 /// The body of `PUT /api/policy`: the fields that the user has changed, as typed.
@@ -301,7 +216,7 @@ pub async fn set_policy(principal: Principal, query: NameQuery, body: Bytes) -> 
 }
 
 /// Returns one page of services, omitting those whose instances are all hidden from the caller.
-pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<ServicesJson> {
+pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult {
     let directory = principal.directory();
     directory.wait_fresh(Consistency::Session).await?;
     let mut found = Vec::new();
@@ -322,31 +237,30 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
             continue;
         }
         if found.len() == SERVICES_PAGE {
-            return Ok(Json(ServicesJson { services: found, more: true }));
+            return Ok(Json(json!({ "services": found, "more": true })));
         }
-        let (mut statuses, mut zones) = (BTreeMap::new(), BTreeSet::new());
+        let (mut statuses, mut zones) = (BTreeMap::<_, usize>::new(), BTreeSet::new());
         for entry in visible {
             *statuses.entry(entry.instance.status().name()).or_default() += 1;
             zones.insert(entry.instance.locality.zone.as_str());
         }
-        let zones = zones.into_iter().filter(|zone| !zone.is_empty()).map(Into::into).collect();
-        let is_panicking = service.is_panicking();
-        let (namespace, service) = (service.name().namespace().into(), service.name().service().into());
-        found.push(ServiceJson {
-            namespace,
-            service,
-            registered_as,
-            statuses,
-            zones,
-            is_found_by_instance: !is_named,
-            is_panicking,
-        });
+        zones.remove("");
+        found.push(json!({
+            "namespace": service.name().namespace(),
+            "service": service.name().service(),
+            // The name that a client of Consul's API registered.
+            "registered_as": registered_as,
+            "statuses": statuses,
+            "zones": zones,
+            "is_found_by_instance": !is_named,
+            "is_panicking": service.is_panicking(),
+        }));
     }
-    Ok(Json(ServicesJson { services: found, more: false }))
+    Ok(Json(json!({ "services": found, "more": false })))
 }
 
 /// Returns one page of the service's instances that the caller may read.
-pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<InstancesJson> {
+pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult {
     let name = find_name(&principal, &query.namespace, &query.service)?;
     let discovery = principal.discovery();
     discovery.directory().wait_fresh(Consistency::Session).await?;
@@ -381,26 +295,28 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
             .then(|| exclusion(candidate(entry, &policy, routes)).explain(entry.state()));
         instance(entry, share(entry), no_traffic, checks)
     });
-    let instances = instances.collect();
+    let instances = Vec::from_iter(instances);
     let split = Vec::from_iter(policy.split.iter().map(|part| format!("{}={}", part.version, part.weight)));
-    Ok(Json(InstancesJson {
-        policy: PolicyJson {
-            seen: stored.map_or(0, |entry| entry.changed.0),
-            balancing: policy.balancing.name(),
-            split: split.join(", "),
-            timeout_ms: policy.timeout_ms,
-            is_zone_aware: policy.is_zone_aware,
-            routes: routes.len(),
+    let is_sharded = principal.get(&name.shards_path()).await.is_ok();
+    Ok(Json(json!({
+        "policy": {
+            // 0 if the caller sees the default policy.
+            "seen": stored.map_or(0, |entry| entry.changed.0),
+            "balancing": policy.balancing.name(),
+            "split": split.join(", "),
+            "timeout_ms": policy.timeout_ms,
+            "is_zone_aware": policy.is_zone_aware,
+            "routes": routes.len(),
         },
-        is_sharded: principal.get(&name.shards_path()).await.is_ok(),
-        total,
-        receivers: receivers.len(),
-        matching,
-        balancings: Balancing::ALL.map(Balancing::name).into(),
-        is_panicking: service.is_panicking(),
-        instances,
-        more,
-    }))
+        "balancings": Balancing::ALL.map(Balancing::name),
+        "is_sharded": is_sharded,
+        "is_panicking": service.is_panicking(),
+        "total": total,
+        "receivers": receivers.len(),
+        "matching": matching,
+        "instances": instances,
+        "more": more,
+    })))
 }
 
 fn candidate(entry: &ParsedEntry, Policy { port, split, .. }: &Policy, routes: &[Route]) -> Candidate {
@@ -420,37 +336,35 @@ fn instance(
     traffic: f64,
     no_traffic: Option<String>,
     checks: Vec<CheckResult>,
-) -> InstanceJson {
+) -> Value {
     let instance = &entry.instance;
-    let check = |CheckResult { check, last }| CheckJson {
-        id: check.id,
-        health: check.state.health,
-        output: last.map_or(check.state.reason, |last| last.output),
+    let check = |CheckResult { check, last }| {
+        let output = last.map_or(check.state.reason, |last| last.output);
+        json!({ "id": check.id, "health": check.state.health, "output": output })
     };
     let reason = if instance.maintenance_reason().is_empty() {
         &instance.reason
     } else {
         instance.maintenance_reason()
     };
-    InstanceJson {
-        id: instance.id.clone(),
-        seen: seen(entry),
-        registered_as: entry.alias().map(|alias| (alias.id.clone(), alias.node.clone())),
-        endpoint: instance.endpoint(""),
-        region: instance.locality.region.clone(),
-        zone: instance.locality.zone.clone(),
-        status: instance.status().name(),
-        reason: reason.into(),
-        weight: instance.weight,
-        load: instance.load,
-        version: instance.version.clone(),
-        metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
-        tags: entry.tags().to_vec(),
-        traffic,
-        no_traffic,
-        checks: checks.into_iter().map(check).collect(),
-        owner: owner(entry.owner),
-    }
+    json!({
+        "id": instance.id,
+        "seen": seen(entry),
+        "registered_as": entry.alias().map(|alias| (&alias.id, &alias.node)),
+        "endpoint": instance.endpoint(""),
+        "region": instance.locality.region,
+        "zone": instance.locality.zone,
+        "status": instance.status().name(),
+        "reason": reason,
+        "weight": instance.weight,
+        "load": instance.load,
+        "version": instance.version,
+        "metadata": BTreeMap::from_iter(instance.user_metadata()),
+        "tags": entry.tags(),
+        "traffic": traffic,
+        "no_traffic": no_traffic,
+        "checks": Vec::from_iter(checks.into_iter().map(check)),
+    })
 }
 
 /// Parses a service's name. Also accepts the name with which a client of Consul's API has registered instances.

@@ -9,45 +9,19 @@ use quorate_core::id::SessionId;
 use quorate_core::operations::reply::SessionInfo;
 use quorate_core::state::State;
 use quorate_proto::convert::diagnostics;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::request::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of sessions in one response.
-const PAGE_SIZE: usize = 500;
+const PAGE_SIZE: usize = 200;
 
 /// The query of `GET /api/sessions`.
 #[derive(Debug, Deserialize)]
 pub struct SessionsQuery {
     /// Lists the sessions after this hexadecimal id (`0x…`).
     after: Option<String>,
-}
-
-/// One page of sessions, ordered by id.
-#[derive(Debug, Serialize)]
-pub struct SessionsJson {
-    sessions: Vec<SessionJson>,
-    /// The total number of sessions across all pages.
-    count: usize,
-    more: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct SessionJson {
-    id: String,
-    member: u64,
-    timeout_ms: u32,
-    ephemerals: u32,
-    attached: u64,
-    /// The client's addresses, user names and certificate subjects.
-    client: Vec<String>,
-    connected: bool,
-    team: String,
-    /// The number of locks that the session holds or waits for; `None` if it has too many nodes to scan.
-    locks: Option<usize>,
-    /// The time since the session's last heartbeat, in milliseconds; `None` while there is no leader.
-    #[serde(rename = "silent_ms")]
-    idle_ms: Option<u64>,
 }
 
 /// The query of `GET /api/session` and `DELETE /api/session`.
@@ -76,7 +50,7 @@ pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<Writ
 }
 
 /// Returns one page of sessions.
-pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<SessionsJson> {
+pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult {
     let (scope, backend) = principal.scope("list_sessions").await?;
     let after = query.after.as_deref().map(|after| parse("after", after)).transpose()?;
     let sessions = backend.admin.sessions.list(&scope);
@@ -88,26 +62,25 @@ pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<
         backend.admin.sessions.clients(&scope, page.iter().map(|info| info.session).collect()).await;
     let sessions = page.into_iter().zip(locks).zip(clients).map(|((session, locks), client)| {
         let address = Some(client.address).filter(|address| !address.is_empty());
-        SessionJson {
-            id: session.session.to_string(),
-            member: session.member.0,
-            timeout_ms: session.timeout_ms,
-            ephemerals: session.ephemerals,
-            attached: session.epoch.0,
-            client: address
-                .into_iter()
-                .chain(client.identities.iter().map(|name| display_name(name)))
-                .collect(),
-            connected: client.is_connected,
-            team: client.team,
-            locks,
-            idle_ms: client.idle_ms,
-        }
+        let names = address.into_iter().chain(client.identities.iter().map(|name| display_name(name)));
+        json!({
+            "id": session.session.to_string(),
+            "member": session.member.0,
+            "timeout_ms": session.timeout_ms,
+            "ephemerals": session.ephemerals,
+            "attached": session.epoch.0,
+            "client": Vec::from_iter(names),
+            "connected": client.is_connected,
+            "team": client.team,
+            "locks": locks,
+            // Null while there is no leader.
+            "silent_ms": client.idle_ms,
+        })
     });
-    Ok(Json(SessionsJson { sessions: sessions.collect(), count, more: rest.next().is_some() }))
+    Ok(Json(json!({ "sessions": Vec::from_iter(sessions), "count": count, "more": rest.next().is_some() })))
 }
 
-/// Counts the locks that each session holds or waits for.
+/// Counts the locks that each session holds or waits for, unless it has too many nodes to scan.
 fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
     let mut left = SCANNED_NODES_MAX;
     let locks = |info: &SessionInfo| {

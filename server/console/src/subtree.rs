@@ -23,7 +23,8 @@ use quorate_subtree::{
     BatchLimits, Copier, Mode, Node, Options, Origin, Outcome, Reader, Scope, Tree, Walk, Warning, Writer,
     is_masked, is_user_path,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::BODY_BYTES_MAX;
 use crate::request::{ApiError, JsonResult, Principal, conflict, fingerprint};
@@ -48,45 +49,18 @@ pub struct SubtreeQuery {
     seen: Option<String>,
 }
 
-/// The numbers of nodes that an import creates, updates and leaves unchanged.
-#[derive(Debug, Serialize)]
-pub struct ImportJson {
-    created: u64,
-    changed: u64,
-    /// The number of nodes that already have the file's value and ACL.
-    same: u64,
-    /// What the import cannot keep.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-    changes: Vec<ChangeJson>,
-    seen: String,
-}
-
-/// A node that an import writes.
-#[derive(Debug, Serialize)]
-struct ChangeJson {
-    path: String,
-    is_new: bool,
-    replaces_value: bool,
-    /// The present ACL and the file's, if the import replaces it.
-    replaces_acl: Option<[String; 2]>,
-}
-
-impl ChangeJson {
-    fn new(path: &str, source: Option<&Node>, live: Option<&Node>) -> ChangeJson {
-        let both = source.zip(live.map(|live| &live.image));
-        let acls = both.filter(|(source, live)| {
-            source.has_acl && !is_masked(&source.image.acl) && source.image.acl != live.acl
-        });
-        ChangeJson {
-            path: path.into(),
-            is_new: live.is_none(),
-            replaces_value: both
-                .is_some_and(|(source, live)| source.has_data && source.image.data != live.data),
-            replaces_acl: acls
-                .map(|(source, live)| [describe_acl(&live.acl), describe_acl(&source.image.acl)]),
-        }
-    }
+/// Describes the write that turns the `live` node into that of the `source`.
+fn describe_change(path: &str, source: Option<&Node>, live: Option<&Node>) -> Value {
+    let Some((Node { image: new, has_data, has_acl, .. }, Node { image: old, .. })) = source.zip(live) else {
+        return json!({ "path": path, "is_new": live.is_none() });
+    };
+    let replaces_acl = *has_acl && !is_masked(&new.acl) && new.acl != old.acl;
+    json!({
+        "path": path,
+        "is_new": false,
+        "replaces_value": *has_data && new.data != old.data,
+        "replaces_acl": replaces_acl.then(|| [describe_acl(&old.acl), describe_acl(&new.acl)]),
+    })
 }
 
 pub(crate) fn describe_acl(acl: &[AclEntry]) -> String {
@@ -118,7 +92,7 @@ pub async fn export(
     let exported = file::export(&Walk(User::new(principal)), &path, options, &(), &mut sink).await?;
     if dry_run {
         let warnings = Vec::from_iter(exported.warnings().into_iter().map(describe));
-        return Ok(Json(serde_json::json!({ "nodes": exported.nodes, "warnings": warnings })).into_response());
+        return Ok(Json(json!({ "nodes": exported.nodes, "warnings": warnings })).into_response());
     }
     let headers = [
         (header::CONTENT_TYPE, "application/json"),
@@ -132,7 +106,7 @@ pub async fn import(
     principal: Principal,
     SubtreeQuery { path, dry_run, seen }: SubtreeQuery,
     file: Bytes,
-) -> JsonResult<ImportJson> {
+) -> JsonResult {
     path::validate(&path)?;
     if !is_user_path(&path) && !is_within(&path, QUOTA_ROOT) {
         return Err(Error::bad_arguments(format!("cannot import into {path}: /zookeeper is reserved")).into());
@@ -178,20 +152,20 @@ pub async fn import(
     if seen.is_some_and(|seen| seen != current) {
         return Err(conflict(&format!("the subtree {path}")).into());
     }
-    let changes = paths().map(|path| ChangeJson::new(path, nodes.get(path), live(path))).collect();
+    let changes = Vec::from_iter(paths().map(|path| describe_change(path, nodes.get(path), live(path))));
     if !dry_run && let Err(error) = copier.write(&plan).await {
         let is_partial = target.0.has_written.load(Ordering::Relaxed);
         let detail = format!("{}; a part of the import was written", error.detail);
         return Err(if is_partial { Error::new(error.kind, detail) } else { error }.into());
     }
-    Ok(Json(ImportJson {
-        created: plan.created,
-        changed: plan.changed,
-        same: plan.same,
-        warnings,
-        changes,
-        seen: current,
-    }))
+    Ok(Json(json!({
+        "created": plan.created,
+        "changed": plan.changed,
+        "same": plan.same,
+        "warnings": warnings,
+        "changes": changes,
+        "seen": current,
+    })))
 }
 
 fn describe(Warning { heading, paths, .. }: Warning<'_>) -> String {

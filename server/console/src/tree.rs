@@ -11,6 +11,7 @@ use quorate_core::operations::request::ReadRequest;
 use quorate_core::text::escape;
 use quorate_core::tree::znode::Stat;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::request::{ApiError, JsonResult, Principal};
 
@@ -41,24 +42,6 @@ struct ChildJson {
     decoded_name: Option<String>,
     /// The child's metadata, or `None` if the caller may not read the child.
     stat: Option<StatJson>,
-}
-
-/// A node's metadata and ACL, without its data.
-#[derive(Debug, Serialize)]
-pub struct NodeJson {
-    stat: StatJson,
-    /// Whether the data is non-null. ZooKeeper distinguishes null data from empty data.
-    has_value: bool,
-    acl: Vec<AclJson>,
-    /// Whether the value and the ACL are withheld, because the node only leads to the caller's subtree.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    denied: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct AclJson {
-    who: String,
-    permissions: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,7 +97,7 @@ pub async fn children(principal: Principal, query: NodeQuery) -> JsonResult<Chil
 }
 
 /// Returns a node's metadata and ACL.
-pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson> {
+pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult {
     let (data, stat) = match principal.get(&query.path).await {
         Err(error)
             if error.kind == ErrorKind::NoAuth
@@ -125,20 +108,18 @@ pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson
                     .is_traversable(&query.path, &principal.identities) =>
         {
             return match principal.read(&ReadRequest::Exists { path: query.path, watch: None }).await? {
-                ReadResult::Exists(stat) => {
-                    Ok(Json(NodeJson { stat: stat.into(), has_value: false, acl: Vec::new(), denied: true }))
-                }
+                // The node only leads to the caller's subtree, so its value and its ACL are withheld.
+                ReadResult::Exists(stat) => Ok(Json(json!({ "stat": StatJson::from(stat), "denied": true }))),
                 other => Err(other.unexpected().into()),
             };
         }
         read => read?,
     };
     let acl = principal.read(&ReadRequest::GetAcl { path: query.path }).await?.into_acl()?;
-    let acl = acl.into_iter().map(|entry| AclJson {
-        who: format!("{}:{}", entry.scheme, entry.id),
-        permissions: entry.permissions.to_string(),
+    let acl = acl.into_iter().map(|entry| {
+        json!({ "who": format!("{}:{}", entry.scheme, entry.id), "permissions": entry.permissions.to_string() })
     });
-    Ok(Json(NodeJson { stat: stat.into(), has_value: data.is_some(), acl: acl.collect(), denied: false }))
+    Ok(Json(json!({ "stat": StatJson::from(stat), "has_value": data.is_some(), "acl": Vec::from_iter(acl) })))
 }
 
 /// Returns a node's raw data. It is always served as `text/plain`, so that a browser never renders it as
@@ -151,23 +132,14 @@ pub async fn value(
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], data.unwrap_or_default()))
 }
 
-/// The clients that watch a node.
-#[derive(Debug, Serialize)]
-pub struct WatchersJson {
-    /// The number of this member's clients that watch the node.
-    count: usize,
-    /// The session ids of the watchers that have a session.
-    sessions: Vec<String>,
-}
-
 /// The maximum number of session ids in one response.
 const WATCHERS_MAX: usize = 100;
 
 /// Returns a node's watchers on this member. Requires the operator role.
-pub async fn watchers(principal: Principal, query: NodeQuery) -> JsonResult<WatchersJson> {
+pub async fn watchers(principal: Principal, query: NodeQuery) -> JsonResult {
     let coordinator =
         principal.require_role("list_watches", Role::Operator).await?.backend.coordinator.clone();
     let watchers = coordinator.view().watchers_of(&query.path);
-    let sessions = watchers.iter().flatten().take(WATCHERS_MAX).map(ToString::to_string).collect();
-    Ok(Json(WatchersJson { count: watchers.len(), sessions }))
+    let sessions = Vec::from_iter(watchers.iter().flatten().take(WATCHERS_MAX).map(ToString::to_string));
+    Ok(Json(json!({ "count": watchers.len(), "sessions": sessions })))
 }

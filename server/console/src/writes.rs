@@ -13,7 +13,8 @@ use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::path::parent;
 use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_frontends::listing::{Cursor, Visit};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::request::{JsonResult, Principal, WriteJson, conflict, fingerprint};
 use crate::subtree::describe_acl;
@@ -33,14 +34,6 @@ pub struct SeenQuery<T> {
     path: String,
     /// The zxid that last changed the value, or the field of the deletion's preview.
     seen: T,
-}
-
-/// What a deletion would remove.
-#[derive(Debug, Serialize)]
-pub struct DeletionJson {
-    /// Each node's path and ACL. The ACL is `None` if the caller may not read the node.
-    nodes: Vec<(String, Option<String>)>,
-    seen: String,
 }
 
 /// Creates a persistent node with an open ACL, as `quorate create` does.
@@ -74,11 +67,8 @@ pub(crate) fn unchanged(path: &str, zxid: Zxid) -> MultiOperation {
     MultiOperation::Guard(Guard::Modified { path: path.into(), zxid })
 }
 
-/// Lists a node and its descendants.
-pub async fn preview_deletion(
-    principal: Principal,
-    PathQuery { path }: PathQuery,
-) -> JsonResult<DeletionJson> {
+/// Lists a node and its descendants, each with its ACL if the caller may read that.
+pub async fn preview_deletion(principal: Principal, PathQuery { path }: PathQuery) -> JsonResult {
     let (subtree, seen) = read_subtree(&principal, &path).await?;
     let mut nodes = Vec::new();
     for (path, _) in subtree {
@@ -86,7 +76,7 @@ pub async fn preview_deletion(
             principal.read(&ReadRequest::GetAcl { path: path.clone() }).await.and_then(|acl| acl.into_acl());
         nodes.push((path, acl.ok().map(|acl| describe_acl(&acl))));
     }
-    Ok(Json(DeletionJson { nodes, seen }))
+    Ok(Json(json!({ "nodes": nodes, "seen": seen })))
 }
 
 /// Deletes exactly the nodes of the preview, in one transaction. That fails if one of them has a new child.

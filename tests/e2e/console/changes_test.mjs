@@ -202,13 +202,18 @@ const tests = {
     }
   },
 
-  async "a drain does not hit the instance's successor"() {
+  async "a drain asks again if its instance was replaced, or its effect has changed"() {
     quorate(register("solo", "a"));
     await open("services/default/solo");
     await press("Drain a");
     await see("All keys lose their owner", dialog());
     quorate("service deregister solo a", register("solo", "a"));
     await rejected("Drain", "confirm again");
+    quorate(register("solo", "b"), "create /quorate/registry/default/solo/shards {\"count\":4}");
+    await rejected("Drain", "confirm again");
+    await gone("No other instance gets traffic");
+    await see("a holds 0 shards", dialog());
+    await see("4 shards, 4 without a holder");
     await press("Cancel", dialog());
     await press("Weight a");
     await type("Weight", "");

@@ -173,6 +173,9 @@ async function checkPages(browser) {
   process.kill(members[2], "SIGKILL");
   await page.getByText("member 3 does not respond").waitFor({ timeout: 15_000 });
   await screenshot("cluster-degraded");
+  await open("config", "orders.timeout");
+  process.kill(members[1], "SIGKILL");
+  await page.getByText(/^Not current.*quorum/).waitFor();
   process.kill(members[0], "SIGKILL");
   await page.getByText("This member is unreachable.").waitFor({ timeout: 15_000 });
   await context.close();

@@ -49,13 +49,15 @@ export function instanceActions({ id, status, seen }, name) {
   const load = async () => {
     const { instances: [instance], receivers } = await get("service", { ...name, only: id });
     if (instance === undefined) throw new ApiError(404, `${id} is no longer registered.`);
-    return { ...instance, isLast: receivers === 1 && instance.traffic > 0 };
+    const isLast = receivers === 1 && instance.traffic > 0;
+    return { ...instance, isLast, registration: instance.seen, seen: `${instance.seen} ${isLast}` };
   };
   const facts = (instance) => definitionList([["Address", userText(instance.endpoint)], ["Status", instance.status], ["Weight", count(instance.weight)]]);
   const takeOut = (title, label, mode, meaning) => () => ask({
     title: `${title} ${id}`,
     label,
     load,
+    needsCheck: true,
     body: (instance) => [
       facts(instance),
       make("p", null, meaning),
@@ -63,7 +65,7 @@ export function instanceActions({ id, status, seen }, name) {
       moves(named, 0),
       mode === "maintenance" && field("Reason (optional)", { name: "reason" }),
     ],
-    submit: ({ seen }, { reason }) => change("PUT", "mode", { ...named, mode, reason, seen }),
+    submit: ({ registration: seen }, { reason }) => change("PUT", "mode", { ...named, mode, reason, seen }),
     isDone: ({ status }) => status === mode,
     done: () => `${id} is ${mode === "draining" ? mode : "in maintenance"}.`,
   });
@@ -76,7 +78,7 @@ export function instanceActions({ id, status, seen }, name) {
     label: "Save",
     load,
     body: (instance, { weight = String(instance.weight) }) => [facts(instance), field("Weight", { name: "weight", value: weight, inputmode: "numeric" }), /^[1-9]\d{0,4}$/.test(weight) && moves(named, weight)],
-    submit: (instance, { weight = instance.weight }) => change("PUT", "weight", { ...named, weight, seen: instance.seen }),
+    submit: (instance, { weight = instance.weight }) => change("PUT", "weight", { ...named, weight, seen: instance.registration }),
     isDone: (instance, { weight }) => instance.weight === Number(weight),
     done: () => `Saved the weight of ${id}.`,
   });

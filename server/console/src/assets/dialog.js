@@ -18,10 +18,14 @@ import { make, patch } from "./view.js";
  * @property {(shown: any, draft: Draft) => unknown} body
  * @property {(shown: any, draft: Draft) => Promise<unknown>} submit
  * @property {(latest: any, draft: Draft) => boolean} [isDone] Recognizes the change, after its response was lost.
+ * @property {boolean} [needsCheck] Whether `seen` covers more than the member checks, so that it is compared before the write.
  * @property {boolean} [isDeletion] Whether the change is done once `load` finds nothing.
  * @property {(draft: Draft) => string | void} done Called after success. Returns the text that reports it.
  */
 /** @typedef {Change & {shown?: any, time: number, draft: Draft, error: string, isBusy: boolean, loads: number}} Dialog */
+
+/** A preview of the draft waits this many milliseconds for further input. */
+const TYPING_PAUSE = 300;
 
 const element = /** @type {HTMLDialogElement} */ (document.querySelector("dialog"));
 /** @type {Dialog | null} */
@@ -77,12 +81,18 @@ async function reload(dialog) {
 }
 
 /** @param {Dialog} dialog */
+async function write({ needsCheck, load, submit, shown, draft }) {
+  if (needsCheck && (await load?.(draft))?.seen !== shown.seen) throw new ApiError(409, "conflict with a concurrent change");
+  await submit(shown, draft);
+}
+
+/** @param {Dialog} dialog */
 async function submit(dialog) {
   if (dialog.isBusy || dialog.shown === undefined) return;
   Object.assign(dialog, { isBusy: true, error: "" });
   update();
   /** @type {any} */
-  let failure = await dialog.submit(dialog.shown, dialog.draft).then(() => null, (error) => error);
+  let failure = await write(dialog).then(() => null, (error) => error);
   if (failure !== null) dialog.error = describe(failure);
   if (failure instanceof ApiError && dialog.load && (failure.isUnknown || [404, 409].includes(failure.status))) {
     const before = dialog.shown;
@@ -99,15 +109,17 @@ async function submit(dialog) {
   refresh();
 }
 
+const hasDraft = () => Object.keys(open?.draft ?? {}).length > 0;
+
 function close() {
   open = null;
   element.close();
   update();
 }
 
-element.addEventListener("close", () => element.open || !element.hasChildNodes() || close());
+element.addEventListener("cancel", (event) => (hasDraft() ? event.preventDefault() : close()));
 element.addEventListener("keydown", (event) => {
-  if (event.key !== "Escape" || open === null || Object.keys(open.draft).length === 0) return;
+  if (event.key !== "Escape" || open === null || !hasDraft()) return;
   event.preventDefault();
   open.error = "Choose Cancel to discard your input.";
   update();
@@ -121,7 +133,10 @@ function form(dialog) {
   /** @param {{target: HTMLInputElement}} event */
   const oninput = ({ target }) => {
     draft[target.name] = target.type === "checkbox" ? target.checked : (target.files?.[0] ?? target.value);
-    if (dialog.followsDraft) reload(Object.assign(dialog, { shown: {}, error: "" }));
+    if (dialog.followsDraft) {
+      const { loads } = Object.assign(dialog, { shown: {}, error: "", loads: dialog.loads + 1 });
+      setTimeout(() => loads === dialog.loads && reload(dialog), TYPING_PAUSE);
+    }
     update();
   };
   /** @param {Event} event */
@@ -133,7 +148,7 @@ function form(dialog) {
   const onclick = (/** @type {MouseEvent} */ event) => event.detail < 2;
   return make("form", { class: "stack", novalidate: "", oninput, onsubmit },
     make("h2", { class: "user-text" }, title),
-    shown === undefined ? !dialog.error && make("p", { class: "dim" }, "Loading…") : [dialog.body(shown, draft)],
+    shown === undefined ? !dialog.error && make("p", { class: "dim" }, "Loading…") : [dialog.body(isOutdated ? shown : (latest?.value ?? shown), draft)],
     dialog.isScan && shown?.seen && make("p", { class: "dim" }, `As of ${formatTime(dialog.time)}. If this changes before you confirm, you are asked again.`),
     isOutdated && make("p", { class: "notice warn", role: "status" }, "Another client has changed this meanwhile. ", button("Show the present state", () => reload(dialog))),
     latest?.error && !dialog.error && make("p", { class: "notice warn user-text", role: "status" }, latest.error.message),

@@ -35,7 +35,7 @@ function results(search) {
   return section(null,
     error ? failure(error) : make("p", { role: "status" }, `${count(hits.length)} found in ${count(seen)} nodes${ending}`, gaps),
     make("p", { class: "dim" }, `Searched at ${formatTime(search.time)}. The results are not updated.`),
-    after !== null && button(isRunning ? "Stop" : "Continue", () => (isRunning ? (search.limit = 0) : scan(search))),
+    (isRunning || after) && button(isRunning ? "Stop" : "Continue", () => (isRunning ? (search.limit = 0) : scan(search))),
     search.table);
 }
 

@@ -3,7 +3,7 @@
 import { button, count, definitionList, duration, formatTime, loaded, nodeLink, paged, section, sessionLink, size, table, title } from "./common.js";
 import { denial, me } from "./account.js";
 import { ask } from "./dialog.js";
-import { ApiError, change, get, read } from "./live.js";
+import { change, get, read } from "./live.js";
 import { make } from "./view.js";
 
 export function sessions({ segments: [id], state }) {
@@ -36,11 +36,8 @@ function close(id) {
     isScan: true,
     load,
     body: ({ nodes, ephemerals }) => [make("p", null, `${nodes.length === 0 ? "The client is disconnected" : `The session's ephemeral nodes are deleted (${count(ephemerals)}), including its locks and service instances`}. The client must open a new session.`), nodeList(nodes)],
-    submit: async ({ seen }) => {
-      // The member cannot make this write conditional.
-      if ((await load()).seen !== seen) throw new ApiError(409, "the session's nodes have changed");
-      await change("DELETE", "session", { id });
-    },
+    needsCheck: true,
+    submit: () => change("DELETE", "session", { id }),
     isDone: (session) => session.end_reason !== null,
     done: () => {
       location.hash = "#/sessions";
