@@ -57,7 +57,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 		Addresses: endpoints.addresses, UsesTLS: endpoints.usesTLS, TLS: config.TLS,
 		CAFile: config.CAFile, CertFile: config.CertFile, KeyFile: config.KeyFile,
 		Token: config.Token, TokenFile: config.TokenFile,
-		HealthTimeout: config.HealthTimeout, DialOptions: config.DialOptions,
+		DialOptions: config.DialOptions,
 	}, faults)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	c := &Client{config: config, root: endpoints.root, conn: conn, faults: faults}
 	c.subscribing = make(chan struct{}, subscribingMax)
 	c.open, c.stop = context.WithCancelCause(context.Background())
-	c.session = session.Start(c.open, conn, config.TTL, faults)
+	c.session = session.Start(c.open, conn, config.TTL, config.HealthTimeout, faults)
 	if err := c.session.AwaitResponse(ctx); err != nil {
 		c.Close()
 		return nil, err

@@ -39,8 +39,8 @@ type Config struct {
 	// TTL is how long locks, ephemeral nodes and registrations outlast their client. It defaults to 10 s, and the
 	// cluster clamps it to its range of session timeouts.
 	TTL time.Duration
-	// HealthTimeout is how long a member that owes a response may send nothing before the client leaves it. It defaults
-	// to 2 s. Keep it above five round trips, and below a quarter of the TTL.
+	// HealthTimeout is how late an acknowledgement may be before the client also tries other members, if that is less
+	// than a fifth of the TTL. It defaults to 2 s. Keep it above five round trips.
 	HealthTimeout time.Duration
 	// DisableWriteRetries sends each Create, Set, Delete and Txn once. A write then fails if it is throttled, and with
 	// [ErrOutcomeUnknown] if its connection breaks.

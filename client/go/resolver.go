@@ -20,7 +20,7 @@ import (
 	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
-	"quorate.invalid/quorate/internal/transport"
+	"quorate.invalid/quorate/internal/session"
 )
 
 const scheme = "quorate"
@@ -178,7 +178,7 @@ func (c *serviceChannel) Build(
 	if standby := c.standby.Load(); standby != nil {
 		go func() {
 			// A late member may be frozen. The call does not wait until that is certain, unless it would only fail.
-			timeout := transport.ResponseDelayMax
+			timeout := session.ResponseDelayMax
 			if standby.IsEmpty() {
 				timeout = c.client.config.HealthTimeout
 			}

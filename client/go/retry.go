@@ -26,7 +26,6 @@ func retry[R any](
 	var fault error
 	var delays async.Backoff
 	for ctx.Err() == nil {
-		used := c.conn.Current()
 		response, err := send(ctx)
 		if err == nil {
 			if fault != nil {
@@ -53,9 +52,9 @@ func retry[R any](
 		}
 		fault = rejection
 		setLastError(ctx, rejection)
-		c.conn.NoteFailure(used, rejection)
 		c.faults.Report("retrying after "+rejection.Kind.String(), rejection)
 		async.Sleep(ctx, delays.Next())
+		c.conn.AwaitMember(ctx)
 	}
 	return none, c.interruption(ctx, fault)
 }
@@ -116,5 +115,6 @@ func follow[M any](
 			return failure.From(err)
 		}
 		async.Sleep(ctx, delays.NextAfter(time.Since(began)))
+		c.conn.AwaitMember(ctx)
 	}
 }

@@ -46,7 +46,8 @@ func (c *Client) Owner(ctx context.Context, service, key string) (Owner, error) 
 	if owner == nil {
 		return Owner{}, ErrNoOwner
 	}
-	return Owner{ID: owner.Id, Endpoint: owner.Endpoint, Stale: routes.staleStreams.Load() > 0}, nil
+	isStale := routes.staleStreams.Load() > 0 || !c.conn.IsConnected()
+	return Owner{ID: owner.Id, Endpoint: owner.Endpoint, Stale: isStale}, nil
 }
 
 // followTables passes a service's table and its later versions to update, until ctx ends or the client is closed. It

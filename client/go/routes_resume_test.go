@@ -96,12 +96,12 @@ func TestRoutesResumeBeforeWhatIsUnused(t *testing.T) {
 	f := setUp(t)
 	client, link := f.connectSubscriber()
 	receive(f, link.conns).Close()
-	f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
-	// This gives the other streams time to begin too early.
+	// This gives the streams time to begin before a member has responded.
 	time.Sleep(200 * time.Millisecond)
 	f.equal(len(link.methods), 0)
 
 	link.allowed <- struct{}{}
+	f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
 	opened := map[string]bool{receive(f, link.methods): true, receive(f, link.methods): true}
 	f.equal(opened, map[string]bool{sessionpb.Session_Open_FullMethodName: true, pb.Shards_Watch_FullMethodName: true})
 	f.eventually("the copy is current", func() bool { return !must(client.Owner(f.ctx, "web", "key")).Stale })
@@ -121,16 +121,12 @@ func TestASessionInUseResumesAtOnce(t *testing.T) {
 			}
 			receive(f, link.conns).Close()
 			if use == "new call" {
-				f.equal(receive(f, link.methods), pb.Routing_Watch_FullMethodName)
 				go client.Create(f.ctx, path, nil)
 			}
-			// Without a connection, a session that yields would wait for 10 s or more.
-			ctx, cancel := context.WithTimeout(f.ctx, 9*time.Second)
-			defer cancel()
-			f.ctx = ctx
-			for receive(f, link.methods) != sessionpb.Session_Open_FullMethodName {
-			}
 			link.allowed <- struct{}{}
+			// The stream of a service without shards yields, so it comes last.
+			opened := map[string]bool{receive(f, link.methods): true, receive(f, link.methods): true}
+			f.equal(opened, map[string]bool{sessionpb.Session_Open_FullMethodName: true, pb.Routing_Watch_FullMethodName: true})
 		})
 	}
 }

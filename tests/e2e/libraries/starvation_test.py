@@ -11,7 +11,7 @@ import pytest
 from support.cluster import Cluster, frozen
 from support.polling import eventually
 
-from .driver import LONG_TTL, Driver
+from .driver import LANGUAGES, LONG_TTL, Driver
 
 LIBRARIES = ("go", "java", "python", "rust")
 PAUSES = 40
@@ -60,9 +60,10 @@ def test_holders_keep_their_locks_and_a_finding_names_the_cause(stack, members, 
     eventually(lambda: cluster.cli.findings("cpu_starvation"), [])
 
 
-def test_java_with_a_long_ttl_waits_out_a_pause_if_no_other_member_responds(stack):
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_long_ttl_waits_out_a_pause_if_no_other_member_responds(stack, language):
     cluster = stack.enter_context(Cluster(1))
-    driver = stack.enter_context(Driver("java", cluster.endpoints, ttl=LONG_TTL))
+    driver = stack.enter_context(Driver(language, cluster.endpoints, ttl=LONG_TTL))
     with frozen(*cluster.processes):
         driver("write", "/during-the-pause", 30_000)
         time.sleep(4)

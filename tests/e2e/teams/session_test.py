@@ -139,6 +139,25 @@ def test_values_that_are_outdated_by_the_time_of_the_receipt_are_not_sent(host):
     assert [message.event.value.data for message in next(stream.call).messages] == [b"", b"", values[-1]]
 
 
+def test_all_waiting_values_come_from_one_state_if_memory_allows(stack):
+    host = stack.enter_context(Host(stack.enter_context(Shared(1, memory_mb=256)).team("shop"), 2))
+    host.kazoo.create(NODE)
+    paths = [f"{NODE}/{number}" for number in range(12)]
+    since = {"zxid": host.kazoo.set(NODE, b"").mzxid, "ordinal": 2**32 - 1}
+    for path in paths:
+        host.kazoo.create(path, bytes(900_000))
+    stream = Stream(host, whole_values=True)
+    watch = {"id": 1, "path": NODE, "kind": "WATCH_KIND_RECURSIVE", "with_value": True, "since": since}
+    stream.send(requests=[{"xid": 1, "add_watch": watch}])
+    events = []
+    while len(events) < len(paths):
+        events += [message.event for message in next(stream.call).messages if message.HasField("event")]
+        # The member has read this value before it sent the first.
+        host.kazoo.set(paths[-1], b"newer")
+        stream.send(receipt=True)
+    assert [len(event.value.data) for event in events[: len(paths)]] == [900_000] * len(paths)
+
+
 def test_a_reply_overtakes_values_that_wait_for_a_receipt(host):
     host.user.cluster.admin.run("team", "set", "shop", "--writes", "none")
     stream = Stream(host, whole_values=True)

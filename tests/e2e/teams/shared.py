@@ -34,8 +34,8 @@ class RefusedError(Exception):
 class Shared(Cluster):
     """Members under a memory cap that deny access by default. The admin connects as any other client does."""
 
-    def __init__(self, members: int, *options: str) -> None:
-        defaults = ["--default-access=deny", "--client-memory-mb=64", "--console-writes=true"]
+    def __init__(self, members: int, *options: str, memory_mb: int = 64) -> None:
+        defaults = ["--default-access=deny", f"--client-memory-mb={memory_mb}", "--console-writes=true"]
         super().__init__(members, *defaults, *options, frontends=["zookeeper", "consul", "console"])
         for index, command in enumerate(self.commands):
             command[:0] = ["prlimit", f"--data={MEMORY_CAP}"]

@@ -58,8 +58,11 @@ type Backoff struct{ limit time.Duration }
 
 func (b *Backoff) Next() time.Duration {
 	b.limit = min(max(2*b.limit, backoffMin), backoffMax)
-	return b.limit/2 + rand.N(b.limit/2)
+	return Jitter(b.limit)
 }
+
+// Jitter returns a random delay from half of limit up to limit.
+func Jitter(limit time.Duration) time.Duration { return limit/2 + rand.N(limit/2+1) }
 
 // NextAfter returns the delay after a stream that has ended at the given age.
 func (b *Backoff) NextAfter(age time.Duration) time.Duration {

@@ -22,6 +22,7 @@ const (
 	closeTimeoutMin = 2 * time.Second
 	// stopMarginsPerTTL follows from the validity, which ends a tenth of the TTL before the earliest expiry.
 	stopMarginsPerTTL = 10
+	passwordBytes     = 16
 )
 
 // Driver gives a client one session from Start to Close, and replaces it when it expires.
@@ -30,14 +31,18 @@ type Driver struct {
 	faults *failure.Log
 	// ttl is what the client asks for. The cluster may grant another.
 	ttl time.Duration
+	// timeoutMax is the ceiling of the failover's timeout.
+	timeoutMax time.Duration
 	// open ends when the client begins to close, and with it all that the client holds.
 	open context.Context
 
 	// hasWork wakes the goroutine that sends frames.
 	hasWork     async.Wakeup
 	lastWatchID atomic.Uint64
-	stop        context.CancelFunc
-	tasks       sync.WaitGroup
+	// running ends, under the mutex, when Close begins.
+	running context.Context
+	stop    context.CancelFunc
+	tasks   sync.WaitGroup
 	// closed is closed once closeErr is set.
 	closed   chan struct{}
 	closeErr error
@@ -48,24 +53,40 @@ type Driver struct {
 	period *Validity
 	// lastError is why the session is not attached.
 	lastError error
-	// changed reports a new period or lastError.
+	// changed reports a new period, stay or lastError.
 	changed async.Broadcast
-	// progress belongs to the current stream.
-	progress progress
-	// onRenewed is set while the client looks for another member.
-	onRenewed func()
+
+	failover *failover
+	// stay is the latest, and has ended while the failover's stream has.
+	stay *stay
+	// timer calls advance.
+	timer *time.Timer
+	// probedAt is when the last probe began, or zero if there are no spare connections.
+	probedAt       time.Time
+	isUnresponsive bool
+	// isRejected is set from a member's rejection of the credential until any member accepts it.
+	isRejected bool
 }
 
 // Start opens a session in the background.
-func Start(open context.Context, conn *transport.Connection, ttl time.Duration, faults *failure.Log) *Driver {
-	ctx, stop := context.WithCancel(context.Background())
+func Start(open context.Context, conn *transport.Connection, ttl, timeoutMax time.Duration, faults *failure.Log) *Driver {
 	d := &Driver{
-		conn: conn, faults: faults, ttl: ttl, open: open,
-		hasWork: async.NewWakeup(), stop: stop, closed: make(chan struct{}), machine: NewMachine(),
+		conn: conn, faults: faults, ttl: ttl, timeoutMax: timeoutMax, open: open,
+		hasWork: async.NewWakeup(), closed: make(chan struct{}), machine: NewMachine(),
+		failover: newFailover(conn.Addresses(), async.Jitter),
 	}
-	d.tasks.Go(func() { d.serveStreams(ctx) })
-	d.tasks.Go(func() { d.renewBesideStream(ctx) })
-	d.tasks.Go(func() { d.seekWhenOverdue(ctx) })
+	d.running, d.stop = context.WithCancel(context.Background())
+	d.failover.setTTL(ttl, timeoutMax)
+	conn.OnDelay(ResponseDelayMax, d.hasten)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.timer = time.AfterFunc(0, func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.advance()
+	})
+	d.beginStay(conn.Open(0))
+	d.tasks.Go(d.serveStreams)
 	return d
 }
 
@@ -151,7 +172,10 @@ func (d *Driver) Exchange(ctx context.Context, call Call) (*sessionpb.Reply, err
 // Close ends the session with Locks.Release, which needs neither a stream nor a permission. The context that was passed
 // to Start must have ended.
 func (d *Driver) Close() {
+	d.mu.Lock()
 	d.stop()
+	d.timer.Stop()
+	d.mu.Unlock()
 	d.tasks.Wait()
 	d.mu.Lock()
 	lease := d.lease()
@@ -188,55 +212,87 @@ func (d *Driver) Expire(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// release ends the session in the cluster, and retries until ctx ends.
+// release ends the session in the cluster. It tries one member after another, and lets slow attempts continue, until
+// ctx ends.
 func (d *Driver) release(ctx context.Context, lease *pb.Lease) error {
 	if lease == nil {
 		return nil
 	}
+	d.mu.Lock()
+	first, count, timeout := d.failover.current, len(d.failover.members), d.failover.timeout
+	d.mu.Unlock()
+	ctx, cancel := context.WithCancel(ctx)
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	defer cancel()
+	results := make(chan error, count)
 	var delays async.Backoff
-	for {
-		_, err := pb.NewLocksClient(d.conn).Release(ctx, &pb.ReleaseRequest{Lease: lease})
-		if err == nil {
-			return nil
+	var fault error
+	for member, pending := first, 0; ctx.Err() == nil; member = (member + 1) % count {
+		if pending < count {
+			pending++
+			channel := d.conn.Open(member)
+			attempts.Go(func() {
+				_, err := pb.NewLocksClient(channel).Release(ctx, &pb.ReleaseRequest{Lease: lease})
+				results <- err
+			})
 		}
-		if !async.Sleep(ctx, delays.Next()) {
-			return failure.After(ctx.Err(), failure.From(err))
+		select {
+		case err := <-results:
+			if err == nil {
+				return nil
+			}
+			pending--
+			fault = failure.From(err)
+			async.Sleep(ctx, delays.Next())
+		case <-time.After(timeout / 2):
+		case <-ctx.Done():
 		}
 	}
+	return failure.After(ctx.Err(), fault)
 }
 
-// serveStreams serves one stream after another until ctx ends.
-func (d *Driver) serveStreams(ctx context.Context) {
+// serveStreams serves one stream after another until the driver stops.
+func (d *Driver) serveStreams() {
 	var delays async.Backoff
-	for ctx.Err() == nil {
-		d.yieldWhileUnused(ctx)
-		began := time.Now()
-		err := serveStream(ctx, d)
-		d.update(d.machine.Detach)
-		// The client has ended the stream itself, so there is no failure to report or to back off from.
-		if err == errCredentialChanged || ctx.Err() != nil {
+	for d.running.Err() == nil {
+		d.mu.Lock()
+		current, changed := d.stay, d.changed.Next()
+		d.mu.Unlock()
+		if current.ctx.Err() != nil {
+			select {
+			case <-changed:
+			case <-d.running.Done():
+			}
 			continue
 		}
-		d.recordFailure(failure.From(err))
-		async.Sleep(ctx, delays.NextAfter(time.Since(began)))
+		began := time.Now()
+		err := serveStream(current, d)
+		d.update(func() {
+			d.machine.Detach()
+			// Otherwise the client has ended the stream itself, so there is no failure to report.
+			if err != errCredentialChanged && current.ctx.Err() == nil {
+				d.onStreamFailed(failure.From(err))
+			}
+		})
+		if err != errCredentialChanged {
+			async.Sleep(current.ctx, delays.NextAfter(time.Since(began)))
+			d.yieldWhileUnused()
+		}
 	}
 }
 
-// yieldWhileUnused lets other streams resume before a session that nothing needs yet, because attaching is a write. It
-// leaves half of the TTL for attaching.
-func (d *Driver) yieldWhileUnused(ctx context.Context) {
+// yieldWhileUnused lets other streams resume before a session that nothing needs yet, because attaching is a write.
+func (d *Driver) yieldWhileUnused() {
 	isUnused := func() bool {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		return d.machine.IsUnused()
+		return d.machine.IsUnused() && !d.isRejected
 	}
 	if !isUnused() {
 		return
 	}
-	d.mu.Lock()
-	deadline := d.machine.heartbeats.renewedAt.Add(d.machine.heartbeats.ttl / 2)
-	d.mu.Unlock()
-	ctx, cancel := context.WithDeadline(ctx, deadline)
+	ctx, cancel := context.WithTimeout(d.running, d.TTL()/2)
 	defer cancel()
 	d.tasks.Go(func() {
 		d.conn.Yield(ctx)
@@ -250,27 +306,44 @@ func (d *Driver) yieldWhileUnused(ctx context.Context) {
 	}
 }
 
-func (d *Driver) recordFailure(err *failure.Error) {
-	d.faults.Report("the session's stream has ended with "+err.Kind.String(), err)
-	d.update(func() {
-		if err.Is(failure.ErrLost) && d.machine.identity != nil {
-			d.period.end(failure.ErrLost)
-			d.machine.End()
-			// The member has responded, so it gets the whole time for opening the next session.
-			d.machine.heartbeats.soughtAt = time.Now()
-			return
+// onStreamFailed decides where the next stream goes. The caller holds the mutex.
+func (d *Driver) onStreamFailed(err *failure.Error) {
+	defer d.advance()
+	channel := d.stay.channel
+	switch {
+	case err.Is(failure.ErrLost) && d.machine.identity != nil:
+		d.faults.Report("the session has ended", err)
+		d.period.end(failure.ErrLost)
+		d.machine.End()
+		d.failover.onAcknowledged(time.Now())
+		return
+	case mustLeave(err):
+		isRejected := err.Is(failure.ErrAuthFailed)
+		d.failover.onEnded(time.Now(), isRejected)
+		d.stay.end()
+		if err.Detail == nil || isRejected {
+			d.conn.Discard(channel)
 		}
-		// Other members would reject a new session too, and a move would interrupt the client's other streams.
-		if d.machine.identity == nil && !err.Is(failure.ErrUnavailable) {
-			d.machine.heartbeats.soughtAt = time.Now()
-		}
-		// A client that may not open a session cannot send its calls either.
-		if err.Kind == pb.ErrorKind_ERROR_KIND_NO_AUTH {
-			d.machine.FailQueued(err)
-		}
-		d.lastError = err
-		d.changed.Notify()
-	})
+	// Other members would reject a new session too. An existing one still needs its renewals.
+	case d.machine.identity == nil:
+		d.failover.onAcknowledged(time.Now())
+	}
+	// A client that may not open a session cannot send its calls either.
+	if err.Kind == pb.ErrorKind_ERROR_KIND_NO_AUTH {
+		d.machine.FailQueued(err)
+	}
+	d.recordFailure(channel, err)
+}
+
+// recordFailure publishes why the session is not attached. The caller holds the mutex.
+func (d *Driver) recordFailure(channel *transport.Channel, err *failure.Error) {
+	d.faults.Report("no session on "+channel.Endpoint+" after "+err.Kind.String(), err)
+	d.isRejected = d.isRejected || err.Is(failure.ErrAuthFailed)
+	if mustLeave(err) {
+		d.conn.NoteFailure(channel, err)
+	}
+	d.lastError = err
+	d.changed.Notify()
 }
 
 // update changes the state under the mutex, and wakes the goroutine that sends frames.
@@ -291,9 +364,6 @@ func (d *Driver) lease() *pb.Lease {
 
 // extendValidity passes the machine's deadline on to the holders. The caller holds the mutex.
 func (d *Driver) extendValidity() {
-	if d.onRenewed != nil {
-		d.onRenewed()
-	}
 	deadline := d.machine.heartbeats.validUntil()
 	if d.period != nil && d.period.extend(deadline) {
 		return

@@ -17,8 +17,6 @@ const (
 	heartbeatsMax = 32
 	// validityMax is the longest that a restored cluster waits for the holders of its predecessor's locks.
 	validityMax = 30 * time.Second
-	// stallTimeout is how long a stream may owe an acknowledgement although the session is renewed beside it.
-	stallTimeout = 10 * time.Second
 )
 
 // heartbeats knows when the next heartbeat is due, and how long the session is certain to last.
@@ -28,9 +26,7 @@ type heartbeats struct {
 	renewedAt time.Time
 	// acknowledgedAt is the same for the renewals on a stream.
 	acknowledgedAt time.Time
-	// soughtAt is when the client last found another member, or learned that it need not look for one.
-	soughtAt time.Time
-	dueAt    time.Time
+	dueAt          time.Time
 	// unacknowledged has the send times of the heartbeats in flight, oldest first. The last one has the number sequence.
 	unacknowledged []time.Time
 	sequence       uint64
@@ -45,16 +41,11 @@ func (h *heartbeats) validity() time.Duration { return min(h.ttl*39/40, validity
 
 func (h *heartbeats) validUntil() time.Time { return h.renewedAt.Add(h.validity()) }
 
-// seekAt returns when to look for a better member than the one that was found at the given time.
-func (h *heartbeats) seekAt(foundAt time.Time) time.Time {
-	stalledAt := latest(h.acknowledgedAt.Add(h.interval()), h.soughtAt, foundAt).Add(stallTimeout)
-	// Without a valid session, no lock is at stake, and a move would only restart a slow attempt to attach.
-	if !foundAt.Before(h.validUntil()) {
-		return stalledAt
+// hasten makes a heartbeat due, unless one is in flight or was sent a moment ago.
+func (h *heartbeats) hasten(now time.Time) {
+	if len(h.unacknowledged) == 0 && now.Sub(h.acknowledgedAt) >= ResponseDelayMax {
+		h.dueAt = now
 	}
-	// The other half of the validity remains for the move. A new member first gets the time to attach the session.
-	overdueAt := latest(latest(h.renewedAt, h.soughtAt).Add(h.validity()/2), foundAt.Add(h.interval()/2))
-	return slices.MinFunc([]time.Time{overdueAt, stalledAt}, time.Time.Compare)
 }
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }

@@ -28,8 +28,9 @@ var errCredentialChanged = errors.New("the token file has changed")
 // stream moves frames between a driver's machine and one call of Session.Open.
 type stream struct {
 	*Driver
-	channel *transport.Channel
-	wire    sessionpb.Session_OpenClient
+	// stay may have ended, while the driver's is a later one.
+	stay *stay
+	wire sessionpb.Session_OpenClient
 	// hasSent wakes the supervisor, which sleeps while the member owes nothing.
 	hasSent async.Wakeup
 	// isLate wakes releaseBeside.
@@ -37,22 +38,16 @@ type stream struct {
 	// responses counts replies, notices and acknowledgements, under the driver's mutex. Events do not count, because
 	// they keep arriving even if the member receives no requests.
 	responses int
+	// receivedMark is what the channel had received at the last frame or progress, under the driver's mutex.
+	receivedMark int64
 }
 
 // serveStream attaches the session to a new stream, and returns why that has ended.
-func serveStream(ctx context.Context, d *Driver) error {
-	channel, err := d.conn.Await(ctx)
-	if err != nil {
-		return err
-	}
-	// A member before 0.9.0 would open a session, but could not serve claims.
-	if state, _ := d.conn.Observe(); errors.Is(state.Err, failure.ErrOldMember) {
-		return state.Err
-	}
-	ctx, fail := context.WithCancelCause(ctx)
-	s := &stream{Driver: d, channel: channel, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
+func serveStream(current *stay, d *Driver) error {
+	ctx, fail := context.WithCancelCause(current.ctx)
+	s := &stream{Driver: d, stay: current, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
 	awaitNewCredential := d.conn.WatchCredential()
-	err = s.attach(ctx)
+	err := s.attach(ctx)
 
 	var tasks sync.WaitGroup
 	if err == nil {
@@ -70,21 +65,25 @@ func serveStream(ctx context.Context, d *Driver) error {
 	}
 	fail(err)
 	tasks.Wait()
-	err = context.Cause(ctx)
-	d.conn.NoteFailure(channel, failure.From(err))
-	return err
+	return context.Cause(ctx)
+}
+
+// note passes an event of this stream to the failover, unless the client has moved on. The caller holds the mutex.
+func (s *stream) note(event func(*failover, time.Time)) {
+	if s.stay.ctx.Err() == nil {
+		event(s.failover, time.Now())
+		s.advance()
+	}
 }
 
 func (s *stream) attach(ctx context.Context) (err error) {
-	defer s.probeWhileWaiting(ctx)()
 	s.mu.Lock()
-	s.progress = progress{bytesAtFrame: s.channel.Received()}
-	s.conn.NoteUpload(0)
 	first := s.machine.Connect(s.ttl)
+	s.note((*failover).onSent)
 	s.mu.Unlock()
 	sent := time.Now()
 	// A frame can have a large response after many others.
-	s.wire, err = sessionpb.NewSessionClient(s.channel).Open(ctx, grpc.MaxCallRecvMsgSize(2*transport.MessageBytesMax))
+	s.wire, err = sessionpb.NewSessionClient(s.stay.channel).Open(ctx, grpc.MaxCallRecvMsgSize(2*transport.MessageBytesMax))
 	if err != nil {
 		return err
 	}
@@ -93,21 +92,25 @@ func (s *stream) attach(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	// Any other response shows that the credential works, even if the session is rejected.
-	if response.GetRefused().GetKind() != pb.ErrorKind_ERROR_KIND_AUTH_FAILED {
-		s.conn.NoteAccepted(s.channel)
-	}
 	connected := response.GetConnected()
-	if connected == nil {
-		return failure.FromDetail(response.GetRefused())
-	}
+	switch {
+	case connected == nil:
+		err = failure.FromDetail(response.GetRefused())
 	// A member before 0.9.0 ignores the request for claims.
-	if !connected.WithClaims {
-		return failure.ErrOldMember
+	case !connected.WithClaims:
+		err = failure.ErrOldMember
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// Any other response shows that the member and the credential work, even if the session is rejected.
+	if (err == nil || !mustLeave(failure.From(err))) && s.stay.ctx.Err() == nil {
+		s.isRejected = false
+		s.conn.NoteWorking(s.stay.channel)
+	}
+	if err != nil {
+		return err
+	}
 	if !s.machine.Attach(connected, sent) {
 		return failure.ErrLost
 	}
@@ -116,19 +119,11 @@ func (s *stream) attach(ctx context.Context) (err error) {
 		s.lastError = failure.FromDetail(connected.ReadOnly)
 		s.faults.Report("writes are waiting", s.lastError)
 	}
+	s.failover.setTTL(s.machine.heartbeats.ttl, s.timeoutMax)
+	s.receivedMark = s.stay.channel.Received()
+	s.note((*failover).onAcknowledged)
 	s.extendValidity()
 	return nil
-}
-
-// probeWhileWaiting requests health checks at intervals, until the returned function is called.
-func (s *stream) probeWhileWaiting(ctx context.Context) context.CancelFunc {
-	ctx, stop := context.WithCancel(ctx)
-	s.tasks.Go(func() {
-		for async.Sleep(ctx, transport.ResponseDelayMax) {
-			s.conn.NoteDelay()
-		}
-	})
-	return stop
 }
 
 func (s *stream) sendFrames(ctx context.Context) {
@@ -144,7 +139,9 @@ func (s *stream) sendFrames(ctx context.Context) {
 		s.mu.Lock()
 		frame := s.machine.NextFrame(time.Now())
 		isBusy = s.machine.Owed() > busyOwed
-		s.conn.NoteUpload(s.machine.bytesInFlight)
+		if frame.GetHeartbeat() != nil {
+			s.note((*failover).onSent)
+		}
 		if next := s.machine.heartbeats.dueAt; !next.Equal(dueAt) {
 			dueAt = next
 			heartbeat.Reset(time.Until(dueAt))
@@ -176,14 +173,20 @@ func (s *stream) receiveFrames() error {
 		owed := s.machine.Owed()
 		acknowledgedAt := s.machine.heartbeats.acknowledgedAt
 		detail := s.machine.Receive(frame)
-		s.channel.NoteMessage()
-		s.progress.bytesAtFrame = s.channel.Received()
-		if s.machine.Owed() < owed {
+		s.stay.channel.NoteMessage()
+		s.receivedMark = s.stay.channel.Received()
+		hasResponded := s.machine.Owed() < owed
+		if hasResponded {
 			s.responses++
-			s.conn.NoteUpload(s.machine.bytesInFlight)
 		}
 		if s.machine.heartbeats.acknowledgedAt.After(acknowledgedAt) {
 			s.extendValidity()
+			s.note((*failover).onAcknowledged)
+			if len(s.machine.heartbeats.unacknowledged) > 0 {
+				s.note((*failover).onSent)
+			}
+		} else if (hasResponded || frame.Receiving) && len(s.machine.heartbeats.unacknowledged) > 0 {
+			s.note((*failover).onProgress)
 		}
 		// Replies make room for queued calls.
 		if s.machine.Queued() > 0 || frame.NeedsReceipt {
@@ -209,15 +212,15 @@ func (s *stream) releaseBeside(ctx context.Context) {
 		s.mu.Unlock()
 		if len(operations) > 0 {
 			// A notice reports the success. After a failure, the release on the stream still applies.
-			_, _ = pb.NewZnodesClient(s.channel).Multi(ctx, &pb.MultiRequest{Operations: operations})
+			_, _ = pb.NewZnodesClient(s.stay.channel).Multi(ctx, &pb.MultiRequest{Operations: operations})
 		}
 	}
 }
 
-// supervise requests health checks while responses are late, and returns when the stream must end. It counts ticks
-// instead of reading the clock, because a pause of this process is not the stream's fault.
+// supervise watches the stream while it owes responses, and returns when it must end. It counts ticks instead of reading
+// the clock, because a pause of this process is not the stream's fault.
 func (s *stream) supervise(ctx context.Context) error {
-	const tick = transport.ResponseDelayMax / 2
+	const tick = ResponseDelayMax / 2
 	var responses int
 	var delay time.Duration
 	for ctx.Err() == nil {
@@ -227,7 +230,10 @@ func (s *stream) supervise(ctx context.Context) error {
 			delay = 0
 		}
 		responses = s.responses
-		s.progress.delay = delay
+		if received := s.stay.channel.Received(); received-s.receivedMark >= largeFrameBytes {
+			s.receivedMark = received
+			s.note((*failover).onProgress)
+		}
 		isFinished := s.machine.stream == finishing && (s.machine.InFlight() == 0 || delay > finishTimeout)
 		s.mu.Unlock()
 
@@ -239,8 +245,8 @@ func (s *stream) supervise(ctx context.Context) error {
 			case <-s.hasSent:
 			case <-ctx.Done():
 			}
-		case delay >= transport.ResponseDelayMax:
-			s.conn.NoteDelay()
+		case delay >= ResponseDelayMax:
+			s.hasten()
 			s.isLate.Notify()
 		}
 		async.Sleep(ctx, tick)

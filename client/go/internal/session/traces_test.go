@@ -19,7 +19,6 @@ import (
 type tracer struct {
 	machine *Machine
 	now     time.Time
-	foundAt time.Time
 	calls   map[string]*Call
 	claims  map[string]*claimEntry
 	// sent has each name's latest request.
@@ -54,7 +53,6 @@ func (r *tracer) step(words []string) string {
 		return fmt.Sprintf("new ack=%d", first.Acknowledged)
 	case "connected":
 		words = append(words, "10000")
-		r.foundAt = r.now
 		m.Attach(&sessionpb.Connected{SessionId: number(1), LastAppliedWrite: number(2), TimeoutMs: uint32(number(3))}, r.now)
 	case "read-only":
 		m.Attach(&sessionpb.Connected{ReadOnly: &pb.ErrorDetail{}, TimeoutMs: 10_000}, r.now)
@@ -72,8 +70,6 @@ func (r *tracer) step(words []string) string {
 		return r.receive(&sessionpb.ServerMessage{Message: &sessionpb.ServerMessage_Heartbeat{Heartbeat: latest}})
 	case "extended":
 		m.heartbeats.confirm(r.now)
-	case "seek-at":
-		return fmt.Sprint(m.heartbeats.seekAt(r.foundAt).UnixMilli())
 	case "notice", "deny":
 		state := sessionpb.Notice_State(sessionpb.Notice_State_value["STATE_"+strings.ToUpper(words[2])])
 		notice := &sessionpb.Notice{Xid: r.sent[name].Xid, State: state, Token: number(3)}
@@ -145,8 +141,9 @@ func (r *tracer) outcome(name string) string {
 	}
 }
 
-func TestMachineFollowsTheSharedTraces(t *testing.T) {
-	files, _ := filepath.Glob("../../../traces/*.txt")
+// play runs each trace that matches pattern, with a new function for its steps.
+func play(t *testing.T, pattern string, start func() func(words []string) string) {
+	files, _ := filepath.Glob("../../../traces/" + pattern)
 	if len(files) == 0 {
 		t.Fatal("there are no traces")
 	}
@@ -155,18 +152,79 @@ func TestMachineFollowsTheSharedTraces(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := &tracer{
-			machine: NewMachine(), now: time.UnixMilli(0),
-			calls: map[string]*Call{}, claims: map[string]*claimEntry{}, sent: map[string]*sessionpb.Request{},
-		}
+		run := start()
 		for index, line := range strings.Split(string(text), "\n") {
 			if line == "" || line[0] == '#' {
 				continue
 			}
 			step, want, _ := strings.Cut(line, " -> ")
-			if got := r.step(strings.Fields(step)); got != want {
+			if got := run(strings.Fields(step)); got != want {
 				t.Fatalf("%s:%d: %s: got %q", file, index+1, line, got)
 			}
 		}
 	}
+}
+
+func TestMachineFollowsTheSharedTraces(t *testing.T) {
+	play(t, "*.txt", func() func([]string) string {
+		r := &tracer{
+			machine: NewMachine(), now: time.UnixMilli(0),
+			calls: map[string]*Call{}, claims: map[string]*claimEntry{}, sent: map[string]*sessionpb.Request{},
+		}
+		return r.step
+	})
+}
+
+type failoverTracer struct {
+	*failover
+	now time.Time
+}
+
+func (r *failoverTracer) step(words []string) string {
+	number := func(index int) int {
+		value, _ := strconv.Atoi(words[index])
+		return value
+	}
+	describe := func(at time.Time, exists bool) string {
+		if !exists {
+			return "never"
+		}
+		return fmt.Sprint(at.UnixMilli())
+	}
+	switch words[0] {
+	case "members":
+		words = append(words, "10000")
+		r.failover = newFailover(number(1), func(limit time.Duration) time.Duration { return limit })
+		r.setTTL(time.Duration(number(2))*time.Millisecond, 2*time.Second)
+	case "at":
+		r.now = time.UnixMilli(int64(number(1)))
+	case "sent":
+		r.onSent(r.now)
+	case "acknowledged":
+		r.onAcknowledged(r.now)
+	case "progress":
+		r.onProgress(r.now)
+	case "ended":
+		r.onEnded(r.now, false)
+	case "probe":
+		if member, mayWait, isDue := r.takeProbe(r.now); isDue {
+			return fmt.Sprint(member) + map[bool]string{true: ",wait"}[mayWait]
+		}
+		return "none"
+	case "succeeded":
+		return map[bool]string{true: "move", false: "stay"}[r.onProbeSucceeded(number(1), r.now)]
+	case "failed", "rejected":
+		r.onProbeFailed(number(1), r.now, words[0] == "rejected")
+	case "probe-at":
+		return describe(r.probeAt())
+	case "unresponsive-at":
+		return describe(r.unresponsiveAt())
+	default:
+		return "an unknown step"
+	}
+	return ""
+}
+
+func TestFailoverFollowsTheSharedTraces(t *testing.T) {
+	play(t, "failover/*.txt", func() func([]string) string { return (&failoverTracer{now: time.UnixMilli(0)}).step })
 }

@@ -4,36 +4,19 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	health "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/status"
 
 	"quorate.invalid/quorate/internal/failure"
-	pb "quorate.invalid/quorate/quoratepb"
 )
-
-// sessionsService stays healthy while the disks are full, unlike the member as a whole.
-const sessionsService = "sessions"
 
 // Channel is a connection to one endpoint.
 type Channel struct {
 	*grpc.ClientConn
-	endpoint string
+	Endpoint string
 	// received counts the bytes that have arrived on the socket.
 	received atomic.Int64
-	// isRejected is set while the member rejects the credential, which another member may accept.
-	isRejected atomic.Bool
-
-	// FoundAt is when the member passed its first check. It is zero, like the next fields, if the member failed it.
-	FoundAt time.Time
-	// inUse ends when the connection gives the channel up.
-	inUse context.Context
-	// successors takes the channel with which Seek replaces this one.
-	successors chan *Channel
 }
 
 // Received returns the number of bytes that have arrived, including those of incomplete messages.
@@ -43,25 +26,10 @@ func (c *Channel) Received() int64 { return c.received.Load() }
 // credentials, which count the bytes.
 func (c *Channel) NoteMessage() { c.received.Add(1) }
 
-// check asks whether the member serves sessions.
-func (c *Channel) check(ctx context.Context) error {
-	response, err := health.NewHealthClient(c).Check(ctx, &health.HealthCheckRequest{Service: sessionsService})
-	switch {
-	case status.Code(err) == codes.NotFound:
-		return failure.ErrOldMember
-	// A team that has used up its connections may still renew and release.
-	case err != nil && failure.From(err).Kind == pb.ErrorKind_ERROR_KIND_OVERLOADED:
-		return nil
-	case err == nil && response.Status != health.HealthCheckResponse_SERVING:
-		return failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the member has no quorum, or is starting or stopping")
-	}
-	return err
-}
-
 // describe adds the endpoint to an error.
 func (c *Channel) describe(err error) error {
 	described := *failure.From(err)
-	described.Message = c.endpoint + ": " + described.Message
+	described.Message = c.Endpoint + ": " + described.Message
 	return &described
 }
 

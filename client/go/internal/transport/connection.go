@@ -1,11 +1,14 @@
-// Package transport keeps one gRPC connection to a healthy member, with the client's credentials.
+// Package transport keeps the gRPC connections to the members, with the client's credentials.
 package transport
 
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,8 +25,8 @@ import (
 )
 
 const (
-	// ResponseDelayMax is how late a response may be before the client probes its member.
-	ResponseDelayMax = 400 * time.Millisecond
+	// yieldTimeMax is the longest that a stream lets others go first.
+	yieldTimeMax = 800 * time.Millisecond
 	// longCallsMax leaves some of a connection's 4,096 streams for short calls, such as renewals.
 	longCallsMax = 4032
 )
@@ -36,7 +39,6 @@ type Options struct {
 	TLS                       *tls.Config
 	CAFile, CertFile, KeyFile string
 	Token, TokenFile          string
-	HealthTimeout             time.Duration
 	DialOptions               []grpc.DialOption
 }
 
@@ -47,34 +49,34 @@ type State struct {
 	Err       error
 }
 
-// Connection keeps one channel to a member that works for the client, by the rule in session-protocol.md. The monitor
-// checks that bytes arrive on the channel, and the session calls [Connection.Seek] when its renewals stop.
-//
-// A channel is replaced even if there is only one endpoint, because gRPC would keep a connection to a frozen member or
-// a dead host. Closing the old channel fails its calls and streams, which then retry on the new one.
+// Connection has at most one channel to each member. Calls use that of the member which the session has chosen. Closing
+// a channel fails its calls and streams, which then retry on the next one.
 type Connection struct {
-	config Options
 	dialer *memberDialer
 	login  *login
-	faults *failure.Log
-	stop   context.CancelFunc
-	tasks  sync.WaitGroup
+	// addresses is in a random order, which spreads a member's clients over the others.
+	addresses []string
+	stop      context.CancelFunc
+	tasks     sync.WaitGroup
+	// onDelay is called when a call has taken delayMax, or has failed.
+	onDelay  func()
+	delayMax time.Duration
 
-	// current is nil while no member has responded or failed since the last channel was closed.
-	current    atomic.Pointer[Channel]
-	needsProbe async.Wakeup
-	longCalls  atomic.Int32
-	// uploadBytes is the size of the session's requests that have no reply yet.
-	uploadBytes atomic.Int64
+	// current is nil from the failure of a channel until the session has chosen the next.
+	current   atomic.Pointer[Channel]
+	longCalls atomic.Int32
+	// isConnected mirrors the state, for lookups that take no lock.
+	isConnected atomic.Bool
 
-	mu    sync.Mutex
-	state State
-	// rejection is set from a member's rejection of the credential until any member accepts it.
-	rejection error
-	changed   async.Broadcast
+	mu       sync.Mutex
+	channels map[int]*Channel
+	state    State
+	// failures counts the calls of NoteFailure.
+	failures int
+	changed  async.Broadcast
 }
 
-// Connect checks the options, and connects in the background.
+// Connect checks the options. It dials no member yet.
 func Connect(config Options, faults *failure.Log) (*Connection, error) {
 	login, err := newLogin(config)
 	if err != nil {
@@ -85,37 +87,49 @@ func Connect(config Options, faults *failure.Log) (*Connection, error) {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	c := &Connection{config: config, dialer: dialer, login: login, faults: faults, stop: stop, needsProbe: async.NewWakeup()}
+	c := &Connection{
+		dialer: dialer, login: login, addresses: slices.Clone(config.Addresses), stop: stop, channels: map[int]*Channel{},
+	}
+	rand.Shuffle(len(c.addresses), func(a, b int) { c.addresses[a], c.addresses[b] = c.addresses[b], c.addresses[a] })
 	unreached := "no connection to " + strings.Join(config.Addresses, " or ") + " is established yet"
 	c.state.Err = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, unreached)
 	dialer.names.start(ctx, config.Addresses, &c.tasks)
-	c.tasks.Go(func() { (&monitor{Connection: c}).run(ctx) })
 	return c, nil
+}
+
+// OnDelay sets the function that reports a late or failed call. It must be set before the first call.
+func (c *Connection) OnDelay(delayMax time.Duration, report func()) {
+	c.delayMax, c.onDelay = delayMax, report
 }
 
 // Close fails all calls, and waits for the connection's goroutines.
 func (c *Connection) Close() {
+	c.mu.Lock()
+	c.current.Store(nil)
+	c.publish(State{Err: failure.ErrClosed})
+	c.mu.Unlock()
+	c.CloseSpares()
 	c.stop()
 	c.tasks.Wait()
 }
 
 func (c *Connection) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
-	current, err := c.Await(ctx)
+	current, err := c.await(ctx)
 	if err != nil {
 		return err
 	}
-	delay := ResponseDelayMax
+	delay := c.delayMax
 	// A long poll is not late while the member may still hold it.
 	if waiting, ok := request.(interface{ GetWaitMs() uint32 }); ok {
 		delay += time.Duration(waiting.GetWaitMs()) * time.Millisecond
 	}
 	// A confirmation takes as long as the member delays the report.
 	if method != pb.Registry_ConfirmReport_FullMethodName {
-		defer time.AfterFunc(delay, c.needsProbe.Notify).Stop()
+		defer time.AfterFunc(delay, c.onDelay).Stop()
 	}
 	err = current.Invoke(ctx, method, request, reply, options...)
 	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
-		c.needsProbe.Notify()
+		c.onDelay()
 	}
 	return err
 }
@@ -123,23 +137,32 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, reply a
 func (c *Connection) NewStream(
 	ctx context.Context, stream *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	current, err := c.Await(ctx)
+	current, err := c.await(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return current.NewStream(ctx, stream, method, options...)
 }
 
-// Await returns the current channel once there is one.
-func (c *Connection) Await(ctx context.Context) (*Channel, error) {
-	for {
-		state, changed := c.Observe()
+// await returns the current channel. Without one, it waits for the outcome of the next attempt to find a member.
+func (c *Connection) await(ctx context.Context) (*Channel, error) {
+	for awaited := -1; ; {
 		if current := c.current.Load(); current != nil {
 			return current, nil
 		}
-		if state.Err == failure.ErrClosed {
+		c.mu.Lock()
+		state, failures, changed := c.state, c.failures, c.changed.Next()
+		isFound := c.current.Load() != nil
+		c.mu.Unlock()
+		switch {
+		case isFound:
+			continue
+		case state.Err == failure.ErrClosed:
 			return nil, status.Error(codes.Canceled, failure.ErrClosed.Error())
+		case awaited >= 0 && failures > awaited && state.Err != nil:
+			return nil, status.Error(codes.Unavailable, state.Err.Error())
 		}
+		awaited = failures
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -148,51 +171,33 @@ func (c *Connection) Await(ctx context.Context) (*Channel, error) {
 	}
 }
 
-// Yield delays a stream that is not urgent, until the others have had time to resume. All clients of a member reconnect
-// together, and their locks and routing tables should come first. It does not delay a stream that would fail.
-func (c *Connection) Yield(ctx context.Context) {
+// AwaitMember waits until a member works for the client, or ctx ends. Retries wait here, so that an outage costs the
+// members only the session's probes.
+func (c *Connection) AwaitMember(ctx context.Context) {
 	for ctx.Err() == nil {
-		current, err := c.Await(ctx)
-		if err != nil {
+		state, changed := c.Observe()
+		if state.Connected || state.Err == failure.ErrClosed {
 			return
 		}
-		current.Connect()
-		current.WaitForStateChange(ctx, connectivity.Idle)
-		current.WaitForStateChange(ctx, connectivity.Connecting)
-		if current.GetState() == connectivity.Ready {
-			async.Sleep(ctx, ResponseDelayMax+rand.N(ResponseDelayMax))
-		}
-		// A channel that was replaced before it connected has resumed nothing.
-		if current.GetState() != connectivity.Shutdown {
-			return
+		select {
+		case <-changed:
+		case <-ctx.Done():
 		}
 	}
+}
+
+// Yield delays a stream that is not urgent, until the others have had time to resume. All clients of a member reconnect
+// together, and their locks and routing tables should come first.
+func (c *Connection) Yield(ctx context.Context) {
+	c.AwaitMember(ctx)
+	async.Sleep(ctx, async.Jitter(yieldTimeMax))
 }
 
 // Observe returns the state, and a channel that is closed when the state changes.
 func (c *Connection) Observe() (State, <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// A health check needs no credential, so a member that passes it may still be of no use.
-	if c.state.Connected && c.rejection != nil {
-		return State{Err: c.rejection}, c.changed.Next()
-	}
 	return c.state, c.changed.Next()
-}
-
-// install replaces the channel. Calls also use one that has failed, so that they get its error.
-func (c *Connection) install(next *Channel, err error) {
-	c.mu.Lock()
-	old := c.current.Swap(next)
-	c.state = State{Err: err}
-	if err == nil {
-		c.state = State{Connected: true, Endpoint: next.endpoint}
-	}
-	c.changed.Notify()
-	c.mu.Unlock()
-	if old != nil {
-		old.Close()
-	}
 }
 
 // ReserveLongCall reserves one of the streams for subscriptions to services, until release is called.
@@ -206,69 +211,83 @@ func (c *Connection) ReserveLongCall() (release func(), err error) {
 	return release, nil
 }
 
-// Current returns the channel that a call would use now, or nil.
-func (c *Connection) Current() *Channel { return c.current.Load() }
+// Addresses returns the number of endpoints.
+func (c *Connection) Addresses() int { return len(c.addresses) }
 
-// NoteUpload records the size of the session's requests that have no reply yet.
-func (c *Connection) NoteUpload(bytes int) { c.uploadBytes.Store(int64(bytes)) }
-
-// UploadTime returns how long the slowest supported link needs for those requests.
-func (c *Connection) UploadTime() time.Duration {
-	return time.Duration(c.uploadBytes.Load()) * time.Second / uploadBytesPerSecondMin
-}
-
-// NoteDelay starts a probe, because a response is late.
-func (c *Connection) NoteDelay() { c.needsProbe.Notify() }
-
-// NoteFailure starts a probe if another member might not have failed the call.
-func (c *Connection) NoteFailure(used *Channel, err *failure.Error) {
-	if err.Is(failure.ErrAuthFailed) && used != nil {
-		c.setRejection(used, used.describe(err))
-	}
-	if err.Is(failure.ErrAuthFailed) || err.Is(failure.ErrUnavailable) {
-		c.needsProbe.Notify()
-	}
-}
-
-// NoteAccepted records that a member has accepted the credential.
-func (c *Connection) NoteAccepted(used *Channel) { c.setRejection(used, nil) }
-
-// IsRejected reports whether a member has rejected the credential, and none has accepted it since.
-func (c *Connection) IsRejected() bool {
+// Open returns the channel to a member, which connects when it is used. Members beyond the addresses repeat them.
+func (c *Connection) Open(member int) *Channel {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.rejection != nil
+	// gRPC would wait for its own backoff, and connect with outdated TLS files.
+	if old := c.channels[member]; old != nil && old.GetState() == connectivity.TransientFailure {
+		c.discard(old)
+	}
+	if c.channels[member] == nil {
+		c.channels[member], _ = c.dialer.dial(c.addresses[member%len(c.addresses)]) // the dialer has tried each address
+	}
+	return c.channels[member]
 }
 
-func (c *Connection) setRejection(used *Channel, rejection error) {
+// Use makes a channel the one for all calls, and closes its predecessor.
+func (c *Connection) Use(next *Channel) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// A late result from an earlier member says nothing about the current one.
-	if used == c.current.Load() {
-		used.isRejected.Store(rejection != nil)
-		c.rejection = rejection
-		c.changed.Notify()
+	if old := c.current.Swap(next); old != nil && old != next {
+		c.discard(old)
 	}
+	c.changed.Notify()
 }
 
-// Seek opens further connections beside current, until one passes verify. That one replaces current, unless isBusy then
-// returns true. Seek returns false if ctx ends first, or current is replaced for another reason.
-func (c *Connection) Seek(ctx context.Context, current *Channel, verify Verifier, isBusy func() bool) bool {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(current.inUse, cancel)()
-	leaving := departure{endpoint: current.endpoint, isStuck: true}
-	found := c.dialer.search(ctx, leaving, verify, func(failed *Channel, _ error) { failed.Close() })
-	if found == nil {
-		return false
-	}
-	if !isBusy() {
-		select {
-		case current.successors <- found:
-			return true
-		case <-ctx.Done():
+// Discard closes a channel.
+func (c *Connection) Discard(channel *Channel) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.discard(channel)
+}
+
+// CloseSpares closes all channels but the current one.
+func (c *Connection) CloseSpares() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, channel := range c.channels {
+		if channel != c.current.Load() {
+			c.discard(channel)
 		}
 	}
-	found.Close()
-	return true
+}
+
+func (c *Connection) discard(channel *Channel) {
+	c.current.CompareAndSwap(channel, nil)
+	maps.DeleteFunc(c.channels, func(_ int, other *Channel) bool { return other == channel })
+	// Closing waits for the transport, which can take seconds on a stalled link.
+	c.tasks.Go(func() { channel.Close() })
+}
+
+// NoteWorking records that the current member works for the client.
+func (c *Connection) NoteWorking(current *Channel) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.publish(State{Connected: true, Endpoint: current.Endpoint})
+}
+
+// NoteFailure records why no member works for the client.
+func (c *Connection) NoteFailure(failed *Channel, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.failures++
+	// A rejected credential explains more than another member that is down.
+	if errors.Is(c.state.Err, failure.ErrAuthFailed) && !errors.Is(err, failure.ErrAuthFailed) {
+		c.publish(c.state)
+		return
+	}
+	c.publish(State{Err: failed.describe(err)})
+}
+
+// IsConnected reports whether a member works for the client.
+func (c *Connection) IsConnected() bool { return c.isConnected.Load() }
+
+func (c *Connection) publish(state State) {
+	c.state = state
+	c.isConnected.Store(state.Connected)
+	c.changed.Notify()
 }

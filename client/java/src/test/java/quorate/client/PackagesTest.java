@@ -43,8 +43,10 @@ class PackagesTest {
   @Test
   void theStateMachineHasNoClockAndNoConnection() throws IOException {
     var impure = Pattern.compile("\\b(System|Instant|Waits|Loop|Calls|Connection|Rpc|io\\.grpc)\\b");
-    for (String name : List.of("SessionState", "Pipeline", "ClaimTable", "WatchTable")) {
-      assertFalse(impure.matcher(Files.readString(INTERNAL.resolve("session/" + name + ".java"))).find(), name);
+    var names = List.of(
+        "session/SessionState", "session/Pipeline", "session/ClaimTable", "session/WatchTable", "transport/Failover");
+    for (String name : names) {
+      assertFalse(impure.matcher(Files.readString(INTERNAL.resolve(name + ".java"))).find(), name);
     }
   }
 }

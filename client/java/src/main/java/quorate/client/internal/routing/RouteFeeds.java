@@ -8,7 +8,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import quorate.client.internal.concurrent.Log;
 import quorate.client.internal.transport.Calls;
-import quorate.client.internal.transport.Connection;
+import quorate.client.internal.transport.Failover;
 
 /** The routing tables that a client follows. All channels and {@code Service}s of one service and zone share one. */
 public final class RouteFeeds {
@@ -50,7 +50,7 @@ public final class RouteFeeds {
     if (calls.connection.fault() != null) {
       return Duration.ZERO;
     }
-    return hasStandby ? STANDBY_TIMEOUT : Connection.timeoutFor(calls.ttl);
+    return hasStandby ? STANDBY_TIMEOUT : Failover.timeoutFor(calls.ttl);
   }
 
   void warnOnce(String warning) {

@@ -1,6 +1,5 @@
 package quorate.client.internal.session;
 
-import java.time.Duration;
 import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -34,7 +33,6 @@ final class Pipeline {
   static final int WINDOW_BYTES = 4 << 20;
   /** A frame ends at this size. The member acts only on whole frames, and its replies show that a slow link works. */
   static final int FRAME_BYTES = 256 << 10;
-  private static final int UPLOAD_BYTES_PER_SECOND_MIN = 64 << 10;
 
   private final Random random;
   private final Consumer<QuorateException> onRetry;
@@ -77,11 +75,6 @@ final class Pipeline {
   /** Returns when the oldest request in flight was sent. */
   long waitingSince() {
     return inFlight.isEmpty() ? SessionState.NEVER : inFlight.values().iterator().next().sentAt;
-  }
-
-  /** Returns how long the slowest supported link needs for the requests in flight. */
-  Duration uploadTime() {
-    return Duration.ofSeconds(bytesInFlight).dividedBy(UPLOAD_BYTES_PER_SECOND_MIN);
   }
 
   /** Returns when {@link #advance} has work. */

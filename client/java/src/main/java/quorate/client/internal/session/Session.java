@@ -1,6 +1,8 @@
 package quorate.client.internal.session;
 
 import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Random;
@@ -14,15 +16,16 @@ import quorate.client.internal.concurrent.Waits;
 import quorate.client.internal.transport.Calls;
 import quorate.client.internal.transport.Connection;
 import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Failover;
 import quorate.client.internal.transport.Retries;
 import quorate.client.internal.transport.Rpc;
 import quorate.client.v1.ClientFrame;
 import quorate.client.v1.Connected;
-import quorate.client.v1.ExtendRequest;
 import quorate.client.v1.Lease;
 import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.ReleaseRequest;
 import quorate.client.v1.ServerFrame;
+import quorate.client.v1.ServerMessage;
 import quorate.client.v1.SessionGrpc;
 import quorate.client.v1.ZnodesGrpc;
 
@@ -31,15 +34,14 @@ import quorate.client.v1.ZnodesGrpc;
  * This class has the stream, the clock and the one timer, and {@link SessionState} has the rules. It runs on the
  * {@link Loop}, but any thread may use {@link #call} and the methods that only read.
  */
-public final class Session {
+public final class Session implements Connection.Owner {
   /** Makes the monotonic clock count from the Unix epoch, so that all clients round their heartbeats' times alike. */
   private static final long EPOCH_OFFSET = System.currentTimeMillis() * 1_000_000 - System.nanoTime();
   /** gRPC's flow control is replenished after this many frames. */
   private static final int FRAME_CREDIT = 16;
-  /** A connection that delivers this much between two frames is carrying a large one. */
-  private static final int LARGE_FRAME_BYTES = 16 << 10;
-  /** An overloaded member is tried this many times before the next one, because most limits affect all members. */
-  private static final int REJECTIONS_PER_MEMBER = 8;
+  /** Closing waits a fifth of the TTL for the session's end, within these limits. */
+  private static final Duration CLOSE_TIME_MIN = Duration.ofSeconds(1);
+  private static final Duration CLOSE_TIME_MAX = Duration.ofSeconds(8);
 
   public final Calls calls;
   public final ClaimTable claims;
@@ -53,14 +55,10 @@ public final class Session {
   /** Changes whenever a stream or a connection ends, which cancels the steps that were planned for it. */
   private long generation;
   private long frames;
-  /** What the connection had received at the last frame, or at the last call of {@link #shouldMove}. */
-  private long bytesAtFrame;
-  private boolean isSeeking;
-  /** Whether the member has sent nothing for a while. It may only be pausing, so the client seeks before it leaves. */
-  private boolean isUnresponsive;
+  /** What the connection had received at the last frame or progress. */
+  private long receivedMark;
   private int rejections;
-  /** The latest renewal and the latest release that were sent beside the stream. */
-  private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
+  /** The latest release that was sent beside the stream. */
   private Future<?> release = CompletableFuture.completedFuture(null);
   private Future<?> timer = CompletableFuture.completedFuture(null);
   private long timerAt = SessionState.NEVER;
@@ -77,7 +75,23 @@ public final class Session {
   }
 
   public void start() {
-    connection.start(this::open, this::detach);
+    connection.setTimers(ttl(), state.heartbeatInterval());
+    connection.start(this);
+  }
+
+  @Override
+  public void onOpened() {
+    open();
+  }
+
+  @Override
+  public void onLost(QuorateException reason) {
+    detach(reason);
+  }
+
+  @Override
+  public Optional<Lease> renewableLease() {
+    return state.renewableLease();
   }
 
   /** Sends a request that is retried until the client's timeout. */
@@ -131,7 +145,8 @@ public final class Session {
     state.expire(Errors.closed());
     state.pipeline.failAll(Errors.closed());
     var released = release.map(request -> calls.idempotentAsync(LocksGrpc.getReleaseMethod(), request.build()).result);
-    var limit = Connection.timeoutFor(calls.ttl);
+    Duration limit = Collections.max(List.of(calls.ttl.dividedBy(5), CLOSE_TIME_MIN));
+    limit = Collections.min(List.of(limit, CLOSE_TIME_MAX));
     return calls.loop.atMost(limit, Waits.all(released.stream().toList())).thenRun(connection::close);
   }
 
@@ -158,16 +173,15 @@ public final class Session {
       }
       calls.retryLog.report("the client is disconnected, and keeps trying", connection.fault());
     }
+    checkProgress(now);
     for (ClientFrame frame = state.nextFrame(now); frame != null; frame = state.nextFrame(now)) {
+      if (frame.hasHeartbeat()) {
+        connection.onSent();
+      }
       stream.send(frame);
     }
-    if (connection.isOpen() && now >= state.extensionAt()) {
-      extend(now);
-    }
-    checkMember(now);
-    seekIfOverdue(now);
     connection.refreshCredential(this::applyCredential);
-    wakeAt(Math.min(state.nextDeadline(connection.isOpen()), isSeeking ? SessionState.NEVER : state.seekAt()), now);
+    wakeAt(state.nextDeadline(), now);
   }
 
   /** Only moves the timer to an earlier time. A needless step is cheaper than a new timer for each request. */
@@ -189,7 +203,7 @@ public final class Session {
     long opened = generation;
     streamCredential = connection.credential();
     frames = 0;
-    bytesAtFrame = connection.receivedBytes();
+    connection.onSent();
     stream = connection.call(SessionGrpc.getOpenMethod(), state.connect(now()), null, this::onFrame);
     stream.then(none -> {}, error -> {
       if (generation == opened) {
@@ -213,39 +227,50 @@ public final class Session {
     if (frames++ % FRAME_CREDIT == 0) {
       stream.request(FRAME_CREDIT);
     }
-    bytesAtFrame = connection.receivedBytes();
+    receivedMark = connection.receivedBytes();
+    boolean wasOwed = state.isAcknowledgementOwed();
     state.onFrame(frame, now());
     if (frame.hasConnected()) {
       rejections = 0;
       readOnly = connected.hasReadOnly() ? Errors.from(connected.getReadOnly(), 0) : null;
+      connection.setTimers(ttl(), state.heartbeatInterval());
       connection.onServing();
-    } else if (state.isStable()) {
-      connection.onStable();
+    }
+    if (wasOwed && !state.isAcknowledgementOwed()) {
+      connection.onAcknowledged();
+    } else if (wasOwed && showsProgress(frame)) {
+      connection.onProgress();
     }
     wake();
+  }
+
+  /** Events do not count, because they arrive even if the member receives no requests. */
+  private static boolean showsProgress(ServerFrame frame) {
+    return frame.getReceiving() || frame.getMessagesList().stream().anyMatch(ServerMessage::hasReply);
   }
 
   private void onEnded(QuorateException error) {
     detach(error);
     if (error.kind() == Kind.SESSION_EXPIRED && lease().isPresent()) {
       state.expire(new QuorateException(Kind.UNAVAILABLE, "the client's session has ended", error));
+      connection.onAcknowledged();
       open();
-    } else if (error.kind() == Kind.UNIMPLEMENTED) {
-      connection.replace(Errors.tooOld("this library needs cluster version 8"));
-    } else if (error.kind() == Kind.OVERLOADED && ++rejections % REJECTIONS_PER_MEMBER != 0) {
+    } else if (Connection.mustLeave(error)) {
+      boolean isTooOld = error.kind() == Kind.UNIMPLEMENTED;
+      connection.leave(isTooOld ? Errors.tooOld("this library needs cluster version 8") : error);
+    } else {
       calls.retryLog.report(error);
       connection.onRejected(error);
-      calls.loop.schedule(Retries.backOff(rejections), unlessDetached(this::open));
-    } else {
-      // A member that cannot attach the session may still be renewing it.
-      calls.loop.atMost(timeToStop(), extension).thenRun(unlessDetached(() -> connection.replace(error)));
+      // Other members would reject a new session too. An existing one still needs its renewals.
+      if (lease().isEmpty()) {
+        connection.onAcknowledged();
+      }
+      calls.loop.schedule(Retries.backOff(++rejections), unlessDetached(this::open));
     }
   }
 
   private void detach(QuorateException reason) {
     generation++;
-    isUnresponsive = false;
-    stopSeeking();
     if (stream != null) {
       stream.cancel();
       stream = null;
@@ -254,17 +279,8 @@ public final class Session {
     wake();
   }
 
-  /** Renews the session beside its stream, on which a heartbeat can wait behind megabytes of data. */
-  private void extend(long now) {
-    state.onExtending(now);
-    var request = ExtendRequest.newBuilder().setLease(lease().orElseThrow()).build();
-    Runnable onRenewed = onRenewing();
-    var call = connection.call(LocksGrpc.getExtendMethod(), request, Waits.after(ttl()), null);
-    extension = call.result.thenRun(onRenewed);
-  }
-
-  /** Returns the action that records the success of a renewal that is sent now. */
-  private Runnable onRenewing() {
+  @Override
+  public Runnable onRenewing() {
     long sentAt = now();
     Optional<Lease> renewed = lease();
     return () -> {
@@ -284,52 +300,17 @@ public final class Session {
     }
   }
 
-  private void checkMember(long now) {
-    if (now >= state.checkAt()) {
-      releaseBesideStream();
-      state.onChecking();
-      Runnable onUnresponsive = unlessDetached(this::onUnresponsive);
-      connection.check(ttl(), state.pipeline::uploadTime, onUnresponsive, unlessDetached(this::onHealthy));
+  /** Runs at intervals while a response is late. */
+  private void checkProgress(long now) {
+    if (now < state.checkAt()) {
+      return;
     }
-  }
-
-  private void onUnresponsive() {
-    isUnresponsive = true;
-    wake();
-  }
-
-  private void onHealthy() {
-    isUnresponsive = false;
-    state.onHealthy(now());
-    wake();
-  }
-
-  /** A health check cannot show that renewals have stopped, because a member may be slow to notice a partition. */
-  private void seekIfOverdue(long now) {
-    if (now < state.seekAt() && !isUnresponsive) {
-      stopSeeking();
-    } else if (!isSeeking) {
-      isSeeking = true;
-      connection.seek(state.renewableLease(), ttl(), this::onRenewing, this::shouldMove);
+    state.onChecked(now);
+    releaseBesideStream();
+    if (connection.receivedBytes() - receivedMark >= Failover.LARGE_FRAME_BYTES) {
+      receivedMark = connection.receivedBytes();
+      connection.onProgress();
     }
-  }
-
-  private void stopSeeking() {
-    if (isSeeking) {
-      isSeeking = false;
-      connection.stopSeeking();
-    }
-  }
-
-  /** Stays during a large transfer, which a new stream would start again, and so might never finish. */
-  private boolean shouldMove() {
-    isSeeking = false;
-    isUnresponsive = false;
-    boolean isSending = state.onSought(now());
-    boolean isReceiving = connection.receivedBytes() - bytesAtFrame >= LARGE_FRAME_BYTES;
-    bytesAtFrame = connection.receivedBytes();
-    wake();
-    return !isSending && !isReceiving;
   }
 
   /** Replaces a stream whose credential is outdated, because it keeps the rights with which it was opened. */

@@ -6,6 +6,7 @@ import java.util.Random;
 import java.util.function.Consumer;
 import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.transport.Failover;
 import quorate.client.v1.ClientFrame;
 import quorate.client.v1.Connect;
 import quorate.client.v1.Connected;
@@ -33,10 +34,6 @@ final class SessionState {
   private static final int SLOTS_PER_INTERVAL = 5;
   /** A restored cluster waits at most this long for earlier holders, so no renewal may promise more. */
   private static final long VALIDITY_MAX = Duration.ofSeconds(30).toNanos();
-  /** How late a response may be before the client probes its member. */
-  private static final long RESPONSE_DELAY_MAX = Duration.ofMillis(400).toNanos();
-  /** How long a stream may owe an acknowledgement although the session is renewed beside it. */
-  private static final long STALL_TIMEOUT = Duration.ofSeconds(10).toNanos();
 
   enum Phase { DETACHED, CONNECTING, ATTACHED, READ_ONLY }
 
@@ -58,13 +55,7 @@ final class SessionState {
   private long heartbeatSentAt = NEVER;
   /** When the successor of the last acknowledged heartbeat is, or was, due. */
   private long heartbeatDueAt;
-  private boolean wasPrompt;
-  /** When the stream began, or last delivered a reply. Events do not count: they arrive even if requests are lost. */
-  private long respondedAt;
-  private long extendedAt;
-  /** When the client last found another member, whether or not it moved there. */
-  private long soughtAt;
-  /** When the member was last known to be healthy, or {@link #NEVER} during a check. */
+  /** When the last check for a late response was made. */
   private long checkedAt;
 
   /** {@code onQueued} reports that a table has something to send, and {@code onRetry} why a request is repeated. */
@@ -106,16 +97,14 @@ final class SessionState {
     return phase == Phase.ATTACHED || phase == Phase.READ_ONLY;
   }
 
-  /** Returns whether this stream's latest acknowledgement of a heartbeat came in time. */
-  boolean isStable() {
-    return wasPrompt;
+  boolean isAcknowledgementOwed() {
+    return heartbeatSentAt != NEVER;
   }
 
   /** Returns the first frame of a new stream. */
   ClientFrame connect(long now) {
     phase = Phase.CONNECTING;
     heartbeatSentAt = now;
-    respondedAt = now;
     checkedAt = now;
     // An emptied cluster would never reach a last zxid. None is needed, because all reads are linearizable.
     var connect = Connect.newBuilder().setTimeoutMs((int) requestedTtl.toMillis());
@@ -169,7 +158,6 @@ final class SessionState {
       } else if (message.hasHeartbeat() && message.getHeartbeat().getSequence() == heartbeatSequence) {
         lastZxid = Math.max(lastZxid, message.getHeartbeat().getZxid());
         watches.onHeartbeat(message.getHeartbeat().getDeliveredThrough());
-        wasPrompt = now - heartbeatSentAt < RESPONSE_DELAY_MAX;
         onAcknowledged(now);
       }
     }
@@ -179,7 +167,6 @@ final class SessionState {
   void detach(QuorateException reason) {
     phase = Phase.DETACHED;
     heartbeatSentAt = NEVER;
-    wasPrompt = false;
     owesReceipt = false;
     isCredentialRejected |= reason.kind() == Kind.AUTH_FAILED;
     watches.onDetached(reason);
@@ -201,61 +188,26 @@ final class SessionState {
     pipeline.advance(now, fault);
   }
 
-  /** Returns when the next timer is due. A renewal beside the stream needs a connection. */
-  long nextDeadline(boolean isConnected) {
+  /** Returns when the next timer is due. */
+  long nextDeadline() {
     long ofStream = Math.min(heartbeatAt(), checkAt());
-    long ofSession = Math.min(validUntil == LAPSED ? NEVER : validUntil, isConnected ? extensionAt() : NEVER);
-    return Math.min(Math.min(ofStream, ofSession), pipeline.nextDeadline());
+    return Math.min(Math.min(ofStream, validUntil == LAPSED ? NEVER : validUntil), pipeline.nextDeadline());
   }
 
-  /** Returns when a response is so late that the member's health needs a check. */
+  /** Returns when a response counts as late, or again as late. */
   long checkAt() {
     long oldest = heartbeatSentAt;
     // On a read-only stream, the writes and claims of earlier streams wait for the disks, and not for this member.
     if (phase == Phase.ATTACHED) {
       oldest = Math.min(oldest, Math.min(pipeline.waitingSince(), claims.waitingSince()));
     }
-    return Math.max(oldest, checkedAt) + RESPONSE_DELAY_MAX;
+    return Math.max(oldest, checkedAt) + Failover.RESPONSE_DELAY_MAX;
   }
 
-  void onChecking() {
-    checkedAt = NEVER;
-  }
-
-  void onHealthy(long now) {
+  /** Makes a heartbeat due, which shows whether the member or only the response is late. */
+  void onChecked(long now) {
     checkedAt = now;
-  }
-
-  /** Returns when to look for a better member, even if this one passes its health checks. */
-  long seekAt() {
-    long stalledAt = Math.max(heartbeatSentAt, soughtAt) + STALL_TIMEOUT;
-    // Without a valid session, no lock is at stake, and a move would only restart a slow attempt to attach.
-    if (heartbeatSentAt >= validUntil && phase == Phase.CONNECTING) {
-      return stalledAt;
-    }
-    // The other half of the validity remains for the move. The member first gets the time to respond.
-    long overdueAt = Math.max(validUntil - validity(), soughtAt) + validity() / 2;
-    return Math.min(stalledAt, Math.max(overdueAt, heartbeatSentAt + heartbeatInterval() / 2));
-  }
-
-  /** Records that another member has responded. Returns whether this client's own upload explains the delay. */
-  boolean onSought(long now) {
-    soughtAt = now;
-    // A few small requests explain no delay.
-    long delay = now - Math.max(respondedAt, pipeline.waitingSince());
-    return pipeline.uploadTime().toNanos() > Math.max(RESPONSE_DELAY_MAX, delay);
-  }
-
-  /** Returns when to renew the session beside its stream. A client whose credential is rejected must lose its locks. */
-  long extensionAt() {
-    if (!claims.hasSent() || isCredentialRejected) {
-      return NEVER;
-    }
-    return Math.max(heartbeatDueAt, extendedAt) + timeToStop().toNanos();
-  }
-
-  void onExtending(long now) {
-    extendedAt = now;
+    heartbeatDueAt = Math.min(heartbeatDueAt, now);
   }
 
   /** Counts the validity from when a renewal was sent, because the cluster's timer cannot have started earlier. */
@@ -298,7 +250,6 @@ final class SessionState {
   }
 
   private void onReply(Reply reply, long now) {
-    respondedAt = now;
     lastZxid = Math.max(lastZxid, reply.getZxid());
     pipeline.onReply(reply, now);
     if (reply.hasError()) {
@@ -329,7 +280,7 @@ final class SessionState {
     }
   }
 
-  private long heartbeatInterval() {
+  long heartbeatInterval() {
     return Math.min(ttlNanos() / HEARTBEATS_PER_TTL, HEARTBEAT_INTERVAL_MAX);
   }
 

@@ -1,7 +1,7 @@
 package quorate.client.internal.transport;
 
+import com.google.protobuf.ByteString;
 import io.grpc.CallOptions;
-import io.grpc.Channel;
 import io.grpc.Deadline;
 import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
@@ -12,10 +12,9 @@ import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.BooleanSupplier;
+import java.util.concurrent.Future;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.Consumer;
-import java.util.function.Function;
-import java.util.function.Supplier;
 import quorate.client.ConnectionState;
 import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
@@ -28,10 +27,8 @@ import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.SessionGrpc;
 
 /**
- * Keeps one channel to a healthy member, and starts calls on it.
- *
- * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session calls {@link #check} when a
- * response is late, and {@link #seek} when renewals stop. Replacing the channel makes all its calls fail over.
+ * Keeps a channel to a member that works, and starts calls on it. It carries out what {@link Failover} decides, given
+ * what the session reports of its stream. A move makes all calls fail over.
  */
 public final class Connection {
   /**
@@ -40,11 +37,28 @@ public final class Connection {
    */
   private static final int STREAMS_MAX = 3584;
   private static final int CALLS_MAX = 3968;
-  private static final int SILENCES_PER_TTL = 5;
-  private static final Duration SILENCE_MIN = Duration.ofSeconds(1);
-  private static final Duration SILENCE_MAX = Duration.ofSeconds(8);
   private static final Set<MethodDescriptor<?, ?>> SESSION_METHODS =
       Set.of(SessionGrpc.getOpenMethod(), LocksGrpc.getExtendMethod(), LocksGrpc.getReleaseMethod());
+  private static final int PASSWORD_BYTES = 16;
+  /** A lease that cannot exist, with which a probe only tests its member. */
+  private static final Lease NO_LEASE =
+      Lease.newBuilder().setPassword(ByteString.copyFrom(new byte[PASSWORD_BYTES])).build();
+  /** Keeps the clock above 0, which the failover's times start at. */
+  private static final long CLOCK_ORIGIN = System.nanoTime();
+
+  /** The session, as its connection sees it. */
+  public interface Owner {
+    /** Opens a stream on the new channel. */
+    void onOpened();
+
+    void onLost(QuorateException reason);
+
+    /** Returns the lease that a probe should renew. */
+    Optional<Lease> renewableLease();
+
+    /** Returns the action that records the success of a renewal that is sent now. */
+    Runnable onRenewing();
+  }
 
   /** Completes when a member first serves the client, and fails if its settings are wrong. */
   public final CompletableFuture<Void> worked = new CompletableFuture<>();
@@ -53,13 +67,20 @@ public final class Connection {
   private final MemberDialer dialer;
   private final Login login;
   private final ReceivedBytes received = new ReceivedBytes();
-  private final HealthCheck health;
+  private final Failover failover;
   private final Set<CompletableFuture<Void>> pauses = new LinkedHashSet<>();
-  private Runnable onOpened;
-  private Consumer<QuorateException> onLost;
+  private Owner owner;
+  /** The channel for calls, or null while the client has no member. */
   private ManagedChannel channel;
+  /** The latest such channel, which may still be open. */
+  private ManagedChannel lastUsed;
+  private Future<?> timer = CompletableFuture.completedFuture(null);
   private int openCalls;
-  private int failures;
+  private int openProbes;
+  /** When the last probe began, or {@link Failover#NEVER} if there are no spare channels. */
+  private long probedAt = Failover.NEVER;
+  private boolean isUnresponsive;
+  private boolean isAttached;
   private volatile ConnectionState state = ConnectionState.RECONNECTING;
   private volatile QuorateException fault = new QuorateException(Kind.UNAVAILABLE, "no member has responded yet");
 
@@ -68,19 +89,16 @@ public final class Connection {
     this.loop = loop;
     this.dialer = dialer;
     this.login = login;
-    health = new HealthCheck(loop, dialer, received);
+    failover = new Failover(dialer.addresses(), limit -> ThreadLocalRandom.current().nextLong(limit / 2, limit));
   }
 
-  /** Returns how long a member may send nothing. A session must outlast that, an election and a new connection. */
-  public static Duration timeoutFor(Duration ttl) {
-    long millis = Math.min(ttl.toMillis() / SILENCES_PER_TTL, SILENCE_MAX.toMillis());
-    return Duration.ofMillis(Math.max(millis, SILENCE_MIN.toMillis()));
+  public void start(Owner owner) {
+    this.owner = owner;
+    dialer.open(0, this::use, this::leave);
   }
 
-  public void start(Runnable onOpened, Consumer<QuorateException> onLost) {
-    this.onOpened = onOpened;
-    this.onLost = onLost;
-    dial(Duration.ZERO);
+  public void setTimers(Duration ttl, long heartbeatInterval) {
+    failover.setTimers(ttl, heartbeatInterval);
   }
 
   public ConnectionState state() {
@@ -112,44 +130,24 @@ public final class Connection {
     }
   }
 
-  /**
-   * Checks the member's health, and replaces the channel unless it is good. {@code onUnresponsive} runs if the
-   * member sends nothing for long enough to {@link #seek} another, although the TTL allows for more.
-   */
-  public void check(Duration ttl, Supplier<Duration> uploadTime, Runnable onUnresponsive, Runnable onHealthy) {
-    ManagedChannel checked = channel;
-    health.run(checked, timeoutFor(ttl), uploadTime, onUnresponsive).then(serving -> onHealthy.run(), error -> {
-      if (channel == checked) {
-        replace(error);
-      }
-    });
+  /** Records that the stream has sent a heartbeat or an attach. */
+  public void onSent() {
+    failover.onSent(now());
+    advance();
   }
 
-  /**
-   * Opens further channels beside the current one, until one has renewed the lease or has shown in another way that its
-   * member reaches a quorum. That one replaces the current channel, if {@code shouldMove} then agrees.
-   * {@code onRenewing} is called as each renewal is sent, and its result if that succeeds.
-   */
-  public void seek(Optional<Lease> lease, Duration ttl, Supplier<Runnable> onRenewing, BooleanSupplier shouldMove) {
-    Function<Channel, CompletableFuture<?>> verify = other -> lease.isEmpty()
-        ? CompletableFuture.completedFuture(null)
-        : renew(other, lease.get(), ttl, onRenewing.get());
-    dialer.start(Duration.ZERO, verify, found -> {
-      if (shouldMove.getAsBoolean()) {
-        record(new QuorateException(Kind.UNAVAILABLE, "the member does not renew the session"));
-        drop(ConnectionState.RECONNECTING);
-        use(found);
-      } else {
-        found.channel().shutdownNow();
-      }
-    }, error -> {});
-  }
-
-  /** Ends a {@link #seek}, because the current member has caught up. */
-  public void stopSeeking() {
-    if (channel != null) {
-      dialer.stop();
+  /** Records that the stream has delivered a response, or that a large frame is in transit. */
+  public void onProgress() {
+    failover.onProgress(now());
+    if (isUnresponsive) {
+      advance();
     }
+  }
+
+  /** Records that the member has acknowledged a heartbeat or an attach, or that no other would do better. */
+  public void onAcknowledged() {
+    failover.onAcknowledged(now());
+    advance();
   }
 
   /** Starts a call, which fails at once and without effect if there is no channel. The deadline may be null. */
@@ -169,7 +167,7 @@ public final class Connection {
         openCalls--;
         // Another member may accept the credential, for example if this one lacks the issuer's new key.
         if (channel == used && (Errors.isTransportFailure(error) || error.kind() == Kind.AUTH_FAILED)) {
-          replace(error);
+          leave(error);
         }
       });
     }
@@ -187,6 +185,7 @@ public final class Connection {
   }
 
   public void onServing() {
+    isAttached = true;
     fault = null;
     enter(ConnectionState.CONNECTED);
     worked.complete(null);
@@ -194,56 +193,133 @@ public final class Connection {
 
   /** Records that the member does not attach the session for now. Other calls can still use the channel. */
   public void onRejected(QuorateException reason) {
+    isAttached = false;
     record(reason);
     enter(ConnectionState.RECONNECTING);
   }
 
-  /** Records a prompt acknowledgement of a heartbeat, after which the next failover starts without a backoff. */
-  public void onStable() {
-    failures = 0;
-    health.resetTimeout();
+  /** Returns whether another member may do better. After other errors, a move would only interrupt other streams. */
+  public static boolean mustLeave(QuorateException error) {
+    return error.kind() == Kind.UNAVAILABLE || error.kind() == Kind.AUTH_FAILED || error.kind() == Kind.UNIMPLEMENTED;
   }
 
-  public void replace(QuorateException reason) {
-    if (channel != null) {
-      record(reason);
-      drop(ConnectionState.RECONNECTING);
-      dial(Retries.backOff(failures++));
+  /** Gives the current member up. */
+  public void leave(QuorateException reason) {
+    if (failover.hasEnded() || state == ConnectionState.CLOSED) {
+      return;
     }
+    // Only the first stream shares its failure with a handshake. Later ones follow a probe.
+    record(worked.isDone() ? reason : dialer.explain(failover.current(), reason));
+    failover.onEnded(now(), reason.kind() == Kind.AUTH_FAILED);
+    if (channel != null && !keepsChannel(reason)) {
+      dialer.discard(channel);
+    }
+    drop(ConnectionState.RECONNECTING);
+    advance();
   }
 
   public void close() {
     fault = Errors.closed();
+    timer.cancel(false);
     drop(ConnectionState.CLOSED);
     dialer.close();
     loop.close();
     endPauses();
   }
 
-  private void dial(Duration delay) {
-    dialer.start(delay, healthy -> CompletableFuture.completedFuture(null), this::use, this::record);
-  }
-
-  private void use(MemberDialer.Found found) {
-    dialer.onUsed(found);
-    channel = found.channel();
-    onOpened.run();
-    endPauses();
-  }
-
-  private CompletableFuture<Void> renew(Channel other, Lease lease, Duration ttl, Runnable onRenewed) {
-    var rpc = new Rpc<ExtendRequest, ExtendResponse>(loop);
-    var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(Waits.after(ttl));
-    rpc.start(other, LocksGrpc.getExtendMethod(), options, ExtendRequest.newBuilder().setLease(lease).build(), null);
-    return rpc.result.handle((response, error) -> {
-      if (error == null) {
-        onRenewed.run();
-      } else if (Errors.from(error).kind() != Kind.SESSION_EXPIRED) {
-        // That error, which a session without nodes gets too, also comes from a quorum.
-        throw Errors.from(error);
+  /** Starts the probe that is due, and sets the timer for the next step. */
+  private void advance() {
+    if (state == ConnectionState.CLOSED) {
+      return;
+    }
+    long now = now();
+    Failover.Probe probe = failover.takeProbe(now);
+    if (probe != null) {
+      probedAt = now;
+      openProbes++;
+      dialer.open(probe.member(), opened -> probe(probe, opened), error -> onProbeFailed(probe.member(), error));
+    } else if (openProbes == 0 && !failover.isSearching()) {
+      dialer.onSettled();
+      if (now > probedAt + Failover.PROBE_TIMEOUT.toNanos()) {
+        probedAt = Failover.NEVER;
+        dialer.closeSpares(channel);
       }
-      return null;
+    }
+    boolean wasUnresponsive = isUnresponsive;
+    isUnresponsive = now >= failover.unresponsiveAt();
+    if (isUnresponsive && !wasUnresponsive && isAttached) {
+      record(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));
+      enter(ConnectionState.RECONNECTING);
+    } else if (wasUnresponsive && !isUnresponsive && isAttached) {
+      onServing();
+    }
+    timer.cancel(false);
+    long next = Math.min(failover.probeAt(), isUnresponsive ? Failover.NEVER : failover.unresponsiveAt());
+    if (next != Failover.NEVER) {
+      timer = loop.schedule(Duration.ofNanos(next - now), this::advance);
+    }
+  }
+
+  /** Renews the session through a member, which also shows whether that member reaches a quorum. */
+  private void probe(Failover.Probe probe, ManagedChannel probed) {
+    int waitMs = probe.mayWait() ? (int) Failover.PROBE_TIMEOUT.toMillis() / 2 : 0;
+    var request = ExtendRequest.newBuilder().setLease(owner.renewableLease().orElse(NO_LEASE)).setWaitMs(waitMs);
+    var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(Waits.after(Failover.PROBE_TIMEOUT));
+    Runnable onRenewed = owner.onRenewing();
+    long bytesBefore = received.bytes();
+    var rpc = new Rpc<ExtendRequest, ExtendResponse>(loop);
+    rpc.start(probed, LocksGrpc.getExtendMethod(), options, request.build(), null);
+    rpc.then(response -> {
+      onRenewed.run();
+      onProbeSucceeded(probe.member(), probed);
+    }, error -> {
+      // Any other error, such as that for a session without nodes, comes from a member that works.
+      if (!mustLeave(error) && error.detail().isPresent()) {
+        onProbeSucceeded(probe.member(), probed);
+        return;
+      }
+      // A slow link may delay the response on the stream's channel.
+      if (!keepsChannel(error) && (probed != channel || received.bytes() == bytesBefore)) {
+        dialer.discard(probed);
+      }
+      onProbeFailed(probe.member(), dialer.explain(probe.member(), error));
     });
+  }
+
+  private void onProbeSucceeded(int member, ManagedChannel probed) {
+    openProbes--;
+    if (state != ConnectionState.CLOSED && failover.onProbeSucceeded(member, now())) {
+      if (channel != null) {
+        record(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));
+        drop(ConnectionState.RECONNECTING);
+      }
+      use(probed);
+    }
+    advance();
+  }
+
+  private void onProbeFailed(int member, QuorateException error) {
+    openProbes--;
+    failover.onProbeFailed(member, now(), error.kind() == Kind.AUTH_FAILED);
+    if (state != ConnectionState.CLOSED && (failover.hasEnded() || !worked.isDone())) {
+      record(error);
+    }
+    advance();
+  }
+
+  /** A member's own response keeps its channel, unless a new certificate may need a new one. */
+  private static boolean keepsChannel(QuorateException error) {
+    return error.detail().isPresent() && error.kind() != Kind.AUTH_FAILED;
+  }
+
+  private void use(ManagedChannel next) {
+    if (lastUsed != null && lastUsed != next) {
+      dialer.discard(lastUsed);
+    }
+    channel = next;
+    lastUsed = next;
+    owner.onOpened();
+    endPauses();
   }
 
   private void record(QuorateException error) {
@@ -258,12 +334,10 @@ public final class Connection {
   }
 
   private void drop(ConnectionState next) {
-    if (channel != null) {
-      channel.shutdownNow();
-      channel = null;
-    }
+    channel = null;
+    isAttached = false;
     enter(next);
-    onLost.accept(fault);
+    owner.onLost(fault);
   }
 
   private void enter(ConnectionState next) {
@@ -275,5 +349,9 @@ public final class Connection {
 
   private void endPauses() {
     List.copyOf(pauses).forEach(pause -> pause.complete(null));
+  }
+
+  private static long now() {
+    return System.nanoTime() - CLOCK_ORIGIN;
   }
 }

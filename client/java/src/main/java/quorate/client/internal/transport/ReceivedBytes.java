@@ -6,8 +6,8 @@ import io.grpc.Metadata;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * Counts the bytes of the current member's responses, including those that have only partly arrived. The calls of a
- * search must not count, or other members would make a frozen one look alive.
+ * Counts the bytes of the current member's responses, including those that have only partly arrived. Probes must
+ * not count, or other members would make a frozen one look alive.
  */
 final class ReceivedBytes extends ClientStreamTracer.Factory {
   private final AtomicLong total = new AtomicLong();

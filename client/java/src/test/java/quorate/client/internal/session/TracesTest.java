@@ -51,12 +51,12 @@ class TracesTest {
   void aLateHeartbeatStartsTheTimers() {
     var player = new Player();
     player.run("connected 1 0", "claim lock", "frame", "notice lock held 7");
-    assertEquals(2500 * MILLI, player.state.nextDeadline(true));
+    assertEquals(2500 * MILLI, player.state.nextDeadline());
     player.run("at 2500", "frame");
     assertEquals(2900 * MILLI, player.state.checkAt());
-    assertEquals(3500 * MILLI, player.state.extensionAt());
     player.state.detach(new QuorateException(Kind.AUTH_FAILED, "revoked"));
-    assertEquals(9750 * MILLI, player.state.nextDeadline(true));
+    assertTrue(player.state.renewableLease().isEmpty());
+    assertEquals(9750 * MILLI, player.state.nextDeadline());
   }
 
   @Test
@@ -78,16 +78,21 @@ class TracesTest {
   }
 
   @Test
-  void largeWritesGetFramesOfTheirOwnAndMoreTime() {
+  void largeWritesGetFramesOfTheirOwn() {
     var player = new Player();
     player.run("connected 1 0");
     var set = SetData.newBuilder().setPath("/large").setData(ByteString.copyFrom(new byte[1 << 20]));
     player.state.pipeline.add(new Operation(Request.newBuilder().setSetData(set)));
     player.state.pipeline.add(new Operation(Request.newBuilder().setSetData(set)));
     assertEquals(1, player.state.nextFrame(0).getRequestsCount());
-    player.run("at 2500", "frame");
-    assertTrue(player.state.onSought(5000 * MILLI), "the upload explains the delay");
-    assertFalse(player.state.onSought(60_000 * MILLI), "the upload has had its time");
+  }
+
+  @Test
+  void aLateReplyMakesAHeartbeatDue() {
+    var player = new Player();
+    player.run("connected 1 0", "write a", "frame", "at 400");
+    player.state.onChecked(player.state.checkAt());
+    assertEquals("heartbeat", player.step("frame"));
   }
 
   private static final class Player {
@@ -119,7 +124,6 @@ class TracesTest {
         case "frame" -> frames();
         case "outcome" -> outcomes.getOrDefault(words[1], "pending");
         case "valid-until" -> Long.toString(state.remaining(0) / MILLI);
-        case "seek-at" -> Long.toString(state.seekAt() / MILLI);
         default -> {
           act(words);
           yield "";
