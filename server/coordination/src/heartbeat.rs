@@ -104,7 +104,9 @@ impl Sessions {
         };
         let attempts = async {
             let mut backoff = Backoff::default();
+            let mut leadership = self.replica.leadership();
             loop {
+                leadership.mark_unchanged();
                 self.availability.ensure_serving().await?;
                 let epoch = current()?.epoch;
                 let is_confirmed = self.confirm_renewal(session, epoch).await;
@@ -113,7 +115,12 @@ impl Sessions {
                 if is_confirmed && current()?.epoch == epoch {
                     return Ok(current()?.timeout_ms);
                 }
-                backoff.wait().await;
+                // A client that has lost its member waits for this renewal before it moves.
+                tokio::select! {
+                    biased;
+                    Ok(()) = leadership.changed() => backoff.reset(),
+                    () = backoff.wait() => {}
+                }
             }
         };
         let renewed = timeout(self.replica.timing().of_quorum().new_leader(), attempts).await;
