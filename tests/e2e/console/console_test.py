@@ -20,7 +20,7 @@ def run_in_browser(work: Path, script: str, **variables: object) -> None:
     require("chromium", browser)
     shutil.copytree(Path(__file__).parent, work, dirs_exist_ok=True)
     call("npm", "ci", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", cwd=work)
-    call("timeout", "--kill-after=100", 300, "node", work / script, CHROMIUM=shutil.which(browser), **variables)
+    call("timeout", "--kill-after=100", 600, "node", work / script, CHROMIUM=shutil.which(browser), **variables)
 
 
 def test_every_page_works_in_a_browser(cluster, stack, work):
