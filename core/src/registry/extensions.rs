@@ -66,12 +66,54 @@ pub struct Alias {
     /// Consul's `EnableTagOverride`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub enables_tag_override: bool,
+    /// Present if the instance was registered through Consul's catalog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<Box<CatalogEntry>>,
+}
+
+/// What Consul's catalog knows of an external service, or of its node.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatalogEntry {
+    /// Whether the instance stands for the node itself, which can exist without services.
+    pub is_node: bool,
+    /// The team that registered the node, or an empty string.
+    pub team: String,
+    pub node_metadata: BTreeMap<String, String>,
+    pub node_tagged_addresses: BTreeMap<String, String>,
+    pub checks: Vec<CatalogCheck>,
+}
+
+impl CatalogEntry {
+    /// The service whose instances stand for the nodes of its namespace.
+    pub const NODES: &str = "consul-nodes";
+}
+
+/// A check in Consul's catalog. If it defines a probe, the instance has a health check with the same id.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatalogCheck {
+    pub id: String,
+    pub name: String,
+    pub notes: String,
+    pub output: String,
+    /// The status of a check without a probe.
+    pub status: Option<String>,
+    /// The definition as given, without what may be secret.
+    pub definition: BTreeMap<String, serde_json::Value>,
 }
 
 impl Alias {
     /// Creates an alias for the instance `id` of `service` on `node`.
     pub fn new(service: impl Into<String>, id: impl Into<String>, node: impl Into<String>) -> Alias {
         Alias { service: service.into(), id: id.into(), node: node.into(), ..Alias::default() }
+    }
+
+    /// Returns whether the instance stands for a node of Consul's catalog, and not for a service.
+    pub fn is_node(&self) -> bool {
+        self.catalog.as_ref().is_some_and(|catalog| catalog.is_node)
     }
 
     fn validate(&self) -> Result<(), Error> {

@@ -68,7 +68,7 @@ pub mod source;
 pub mod state;
 
 pub use catalog::Catalog;
-pub use extensions::Alias;
+pub use extensions::{Alias, CatalogCheck, CatalogEntry};
 pub use filter::Filter;
 pub use health_check::{CheckState, HealthCheck};
 pub use identity::{PeerName, ServiceIdentity};

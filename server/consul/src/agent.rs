@@ -11,9 +11,10 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_core::id::MemberId;
-use quorate_core::registry::{ServiceName, Status, layout};
+use quorate_core::registry::{Status, layout};
 use quorate_core::text::HostPort;
 use quorate_discovery::directory::Found;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -22,13 +23,22 @@ use crate::failure::{Failure, quoted};
 use crate::filter::schema;
 use crate::items::digest_of;
 use crate::node;
-use crate::record::Record;
+use crate::record::{AgentServiceJson, CheckJson, Record};
 use crate::registration::{in_namespace, unknown};
 use crate::request::Call;
 
 /// The release of Consul whose API this frontend implements. Clients select features by it, and Nomad
 /// accepts no earlier one.
 const API_VERSION: &str = "1.8.0";
+const REASON: &str = "x-consul-reason";
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthJson<'a> {
+    aggregated_status: &'static str,
+    service: Option<AgentServiceJson<'a>>,
+    checks: Option<Vec<CheckJson<'a>>>,
+}
 
 /// Handles `agent/self`.
 pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
@@ -101,20 +111,23 @@ pub async fn health(call: &Call<'_>, name: &str, is_id: bool) -> Result<Response
         Some(worst) => worst,
         None if is_filtered => return Err(Failure::denied()),
         None if call.nonempty("format") != Some("text") => {
-            let unknown = json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
-            return Ok((StatusCode::NOT_FOUND, Json(if is_id { unknown } else { json!([]) })).into_response());
+            let unknown = HealthJson { aggregated_status: "critical", service: None, checks: None };
+            let body = if is_id { Json(unknown).into_response() } else { Json(json!([])).into_response() };
+            return Ok((StatusCode::NOT_FOUND, [(REASON, "critical")], body).into_response());
         }
         None => return Err(Failure::not_found(format!("service {} not found on this node", quoted(name)))),
     };
-    let mut items = records.iter().map(|record| {
-        let (status, service, checks) = (summary(record).1, record.service(), record.checks());
-        json!({ "AggregatedStatus": status, "Service": service, "Checks": checks })
+    let mut items = records.iter().map(|record| HealthJson {
+        aggregated_status: summary(record).1,
+        service: Some(record.agent_service()),
+        checks: Some(record.checks()),
     });
-    Ok(match call.nonempty("format") {
-        Some("text") => (code, worst).into_response(),
-        _ if is_id => (code, Json(items.next())).into_response(),
-        _ => (code, Json(items.collect::<Vec<_>>())).into_response(),
-    })
+    let body = match call.nonempty("format") {
+        Some("text") => worst.into_response(),
+        _ if is_id => Json(items.next()).into_response(),
+        _ => Json(items.collect::<Vec<_>>()).into_response(),
+    };
+    Ok((code, [(REASON, worst)], body).into_response())
 }
 
 /// Handles `agent/services`.
@@ -122,7 +135,7 @@ pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
     let filter = call.filter(&schema::SERVICE)?;
     let (found, is_filtered) = own_instances(call, None).await?;
     let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
-    let all = || records.iter().map(|record| (&record.alias.id, record.service()));
+    let all = || records.iter().map(|record| (&record.alias.id, record.agent_service()));
     let services =
         filter.run(|| BTreeMap::from_iter(all().filter(|(_, service)| filter.selects(service)))).await?;
     Ok((filter_mark(call, is_filtered), Json(services)).into_response())
@@ -130,38 +143,36 @@ pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
 
 /// Handles `agent/service/ID`. With the `hash` of an earlier result, waits until the definition differs.
 pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
-    let (service, mut definition, mut hash) = define(call, id).await?;
+    let mut found = own_instance(call, id).await?;
+    let hash = hash_of(&found);
     if call.nonempty("hash") == Some(&hash) {
         let changed = async {
-            let mut versions = call.directory().subscribe(&service);
+            let mut versions = call.directory().subscribe(&found.0);
             let node = call.node()?;
             let is_same = || {
                 let found = in_namespace(call, call.directory().find_by_alias(&node.name, id));
-                found.first().is_some_and(|found| with_hash(found).1 == hash)
+                found.first().is_some_and(|found| hash_of(found) == hash)
             };
             while is_same() && versions.changed().await.is_ok() {}
             Ok::<_, Failure>(())
         };
         Wait::parse(call)?.until(call, changed).await?.transpose()?;
-        (_, definition, hash) = define(call, id).await?;
+        found = own_instance(call, id).await?;
     }
+    let (record, hash) = (Record::new(&found.0, &found.1), hash_of(&found));
+    let mut definition = record.agent_service();
+    definition.content_hash = Some(hash.clone());
     Ok(([("x-consul-contenthash", hash)], Json(definition)).into_response())
 }
 
-/// Returns the service of one of the caller's instances, and the result of [`with_hash`].
-async fn define(call: &Call<'_>, id: &str) -> Result<(ServiceName, Value, String), Failure> {
+async fn own_instance(call: &Call<'_>, id: &str) -> Result<Found, Failure> {
     let (found, is_filtered) = own_instances(call, Some(id)).await?;
-    let found = found.first().ok_or_else(|| if is_filtered { Failure::denied() } else { unknown(id) })?;
-    let (definition, hash) = with_hash(found);
-    Ok((found.0.clone(), definition, hash))
+    found.into_iter().next().ok_or_else(|| if is_filtered { Failure::denied() } else { unknown(id) })
 }
 
-/// Returns an instance's definition, and a hash of it that does not depend on the instance's health.
-fn with_hash((service, entry): &Found) -> (Value, String) {
-    let mut definition = json!(Record::new(service, entry).service());
-    let hash = format!("{:x}", digest_of(&definition.to_string()) as u64);
-    definition["ContentHash"] = hash.clone().into();
-    (definition, hash)
+/// Returns a hash of an instance's definition, which does not depend on its health.
+fn hash_of((service, entry): &Found) -> String {
+    format!("{:x}", digest_of(&json!(Record::new(service, entry).agent_service()).to_string()) as u64)
 }
 
 /// Handles `agent/checks`: lists the health checks that the calling host has registered. Each check's latest

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::client_memory::{Charge, client_share};
@@ -20,13 +20,12 @@ use quorate_discovery::directory::subscribers::Subscriber;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::body::JSON;
 use crate::failure::Failure;
 use crate::query::{Query, Selection, Shape};
 use crate::request::Call;
 use crate::views::{Encoded, View};
 
-const JSON: [(header::HeaderName, &str); 2] =
-    [(header::CONTENT_TYPE, "application/json"), (header::VARY, "Accept-Encoding")];
 /// Consul's default for `wait`.
 const WAIT: Duration = Duration::from_secs(5 * 60);
 /// Consul's maximum for `wait`. A longer one is lowered to it.
@@ -101,17 +100,11 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     if result.is_filtered {
         check_access()?;
     }
-    if query.service().is_some() && result.body.trim_ascii() == b"[]" {
+    if query.service().is_some() && result.body.json.trim_ascii() == b"[]" {
         call.directory().check_absence()?;
     }
-    let compressed = if call.accepts_gzip() { result.compressed().await } else { None };
-    let encoding = compressed.map(|_| [(header::CONTENT_ENCODING, "gzip")]);
-    let body = match compressed {
-        Some((body, charge)) => call.backlog().hold_shared(body.clone(), charge)?,
-        None => call.backlog().hold_shared(result.body.clone(), &result.charge)?,
-    };
-    Ok((JSON, encoding, headers(call, result.index)?, filter_mark(call, result.is_filtered), body)
-        .into_response())
+    let body = result.body.respond(call, call.accepts_gzip()).await?;
+    Ok((headers(call, result.index)?, filter_mark(call, result.is_filtered), body).into_response())
 }
 
 /// Returns the headers of a result with this index.
@@ -119,7 +112,8 @@ pub fn headers(call: &Call<'_>, index: u64) -> Result<[(&'static str, String); 4
     let coordinator = call.coordinator();
     let is_current = coordinator.availability().serving() == Serving::Current;
     let (age, mode) = match call.consistency()? {
-        Consistency::Linearizable => (Duration::ZERO, "consistent"),
+        Consistency::Linearizable if call.has("consistent") => (Duration::ZERO, "consistent"),
+        Consistency::Linearizable => (Duration::ZERO, "leader"),
         // A member that has not been current since it started does not know the age of its data.
         _ => (
             coordinator
@@ -233,7 +227,12 @@ fn too_many(limit: usize) -> Failure {
 
 /// Waits until `query` has a result that is newer than the client's result at `index` and differs from it in
 /// content, and returns the new result.
-async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Result<Encoded, Failure> {
+async fn next_result(
+    call: &Call<'_>,
+    query: &Query,
+    view: &Arc<View>,
+    index: u64,
+) -> Result<Encoded, Failure> {
     let mut changes = Changes::subscribe(call.directory(), query);
     // The digest of the client's result. It is unknown while `index` is ahead of this member.
     let (mut known, mut has_woken) = (None, false);
@@ -247,6 +246,7 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
             known = Some(result.digest);
         }
         drop(result);
+        call.shared.views.limit_waiting(view).await;
         if has_woken {
             sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE.0, PAUSE.1)).await;
         }

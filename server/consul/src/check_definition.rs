@@ -13,9 +13,10 @@ use quorate_core::registry::instance::CONSECUTIVE_RESULTS_MAX;
 use quorate_core::registry::names::check_address;
 use quorate_core::registry::{CheckState, HealthCheck, HttpProbe, Instance, Probe, ProbeTls};
 use quorate_core::text::HostPort;
+use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::fields::Fields;
+use crate::fields::{Fields, is_empty};
 use crate::node::Node;
 use crate::record::parse_health;
 use crate::request::Call;
@@ -58,6 +59,14 @@ impl<'a> Context<'a> {
         };
         if host.eq_ignore_ascii_case(self.address) { String::new() } else { host.into() }
     }
+}
+
+/// Consumes the fields `Check` and `Checks` of a registration. Returns each definition with its path.
+pub fn listed(fields: &mut Fields) -> Result<Vec<(String, Value)>, Failure> {
+    let single = fields.value("Check").map(|check| ("Check".to_owned(), check));
+    let listed = fields.take::<Vec<Value>>("Checks", "a list of objects")?.into_iter().enumerate();
+    let all = single.into_iter().chain(listed.map(|(index, check)| (format!("Checks[{index}]"), check)));
+    Ok(all.filter(|(_, check)| !is_empty(check)).collect())
 }
 
 /// Parses a Consul check definition. The check's id and name are empty unless the definition sets them.

@@ -75,6 +75,10 @@ impl Failure {
         Failure::new(StatusCode::FORBIDDEN, "Permission denied")
     }
 
+    pub fn denied_because(reason: &str) -> Failure {
+        Failure::new(StatusCode::FORBIDDEN, format!("Permission denied: {reason}"))
+    }
+
     /// Returns a failure with status 404.
     pub fn not_found(message: impl Into<String>) -> Failure {
         Failure::new(StatusCode::NOT_FOUND, message)
@@ -111,9 +115,7 @@ impl From<Error> for Failure {
             ErrorKind::NoAuth if matches!(Reason::of(&error), Reason::Node(_)) => {
                 return Failure::denied();
             }
-            ErrorKind::NoAuth => {
-                return Failure::new(StatusCode::FORBIDDEN, format!("Permission denied: {}", error.detail));
-            }
+            ErrorKind::NoAuth => return Failure::denied_because(&error.detail),
             ErrorKind::NoNode => StatusCode::NOT_FOUND,
             ErrorKind::NoChildrenForEphemerals
             | ErrorKind::NodeExists

@@ -57,6 +57,28 @@ impl Fields {
         serde_json::from_value(value).map_err(|_| self.invalid(name, &format!("must be {expected}")))
     }
 
+    /// Removes the field `name`, which must be an object, and returns its fields.
+    pub fn object(&mut self, name: &str) -> Result<Fields, Failure> {
+        let object = self.value(name).unwrap_or_else(|| Value::Object(Default::default()));
+        Fields::nested(&format!("{}{name}", self.prefix), object)
+    }
+
+    pub fn set(&mut self, name: &str, value: Value) {
+        self.remaining.insert(normalized(name), (name.into(), value));
+    }
+
+    /// Removes the fields that Go's clients send although they are not set.
+    pub fn remove_empty(&mut self) {
+        // An entry of metadata may be empty on purpose.
+        self.remaining.retain(|key, (_, value)| !is_empty(value) || key == "meta");
+    }
+
+    /// Like [`Fields::finish`], but accepts any field that is not set.
+    pub fn finish_unless_empty(mut self) -> Result<(), Failure> {
+        self.remove_empty();
+        self.finish()
+    }
+
     pub fn text(&mut self, name: &str) -> Result<String, Failure> {
         self.take(name, "a string")
     }

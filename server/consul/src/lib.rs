@@ -8,6 +8,7 @@
 //!   errors;
 //! - [`registration`] changes the registry, as described by a [`service_definition`] or a
 //!   [`check_definition`], which are parsed with [`fields`] and [`duration`];
+//! - [`catalog`] registers external services and their nodes, with their [`catalog_checks`];
 //! - [`agent`] lists the caller's own instances, and describes the cluster;
 //! - [`query`] encodes the catalog and health results from [`record`]s, [`items`] reuses their unchanged
 //!   parts, [`views`] shares them between callers, [`blocking`] waits until they change, and [`pacing`] combines
@@ -19,6 +20,9 @@
 
 mod agent;
 mod blocking;
+mod body;
+mod catalog;
+mod catalog_checks;
 mod check_definition;
 mod duration;
 mod failure;
@@ -49,6 +53,7 @@ use quorate_transport::http_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 
+use self::kv::listings::Listings;
 use self::kv::waiters::KvWaiters;
 use self::pacing::Pacer;
 use self::views::Views;
@@ -89,6 +94,7 @@ struct Shared {
     views: Views,
     pacer: Pacer,
     kv_waiters: KvWaiters,
+    kv_listings: Listings,
     kv_index: StoreIndex,
     /// Counts the blocking queries, in total and by client address.
     waiters: RequestBudget,
@@ -113,6 +119,7 @@ impl ConsulFrontend {
             views,
             pacer: Pacer::new(tokio::runtime::Handle::current().metrics().num_workers()),
             kv_waiters: KvWaiters::default(),
+            kv_listings: Listings::default(),
             kv_index: StoreIndex::default(),
             waiters,
         }))

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::registry::{Departure, Health, ParsedEntry, ServiceName, Status};
+use quorate_core::registry::{Alias, Departure, Health, ParsedEntry, ServiceName, Status};
 use serde::Serialize;
-use serde_json::json;
 
 use crate::filter::{Filter, schema};
 use crate::node;
@@ -19,9 +18,8 @@ pub struct Query {
     pub filter: Filter,
     /// The caller's own node, if the query names it. As an agent's would, it exists even without instances.
     pub own_node: Option<node::Node>,
-    /// Whether the query filters by Consul node metadata. Quorate stores no such metadata, so nothing
-    /// matches.
-    pub needs_node_meta: bool,
+    /// The entries that the metadata of an instance's node must have.
+    pub node_metadata: BTreeSet<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -79,9 +77,9 @@ struct HealthJson<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct NodeServicesJson<'a> {
-    node: NodeJson<'a>,
-    services: BTreeMap<String, ServiceJson<'a>>,
+struct NodeServicesJson<'a, Services> {
+    node: Option<NodeJson<'a>>,
+    services: Services,
 }
 
 impl Query {
@@ -100,7 +98,8 @@ impl Query {
             Selection::Node(name, _) => name.len(),
             _ => 0,
         };
-        selection + self.filter.bytes()
+        let metadata: usize = self.node_metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
+        selection + metadata + self.filter.bytes()
     }
 
     /// Removes from `entries` the instances that cannot affect this query's result, so that a small result
@@ -109,7 +108,7 @@ impl Query {
     pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<ParsedEntry>) {
         match &self.selection {
             // A filter may tell apart instances that have the same tags.
-            Selection::Services if self.filter.is_empty() => {
+            Selection::Services if self.filter.is_empty() && self.node_metadata.is_empty() => {
                 let mut seen = BTreeSet::new();
                 entries.retain(|entry| {
                     seen.insert((Record::new(service, entry).alias.service.clone(), entry.tags().to_vec()))
@@ -151,7 +150,7 @@ impl Query {
         let nodes = || records.chunk_by(|a, b| a.alias.node == b.alias.node);
         match &self.selection {
             Selection::Services => to_json(&tags_by_service(&records)),
-            Selection::Nodes => self.list(nodes().map(|records| records[0].node(datacenter))),
+            Selection::Nodes => self.list(nodes().filter_map(|records| node_of(records, datacenter))),
             Selection::Node(name, shape) => {
                 let found = nodes().find(|records| is_named(&records[0].alias.node, name));
                 self.encode_node(found.unwrap_or_default(), *shape, datacenter)
@@ -169,27 +168,25 @@ impl Query {
             Selection::Service { shape: Shape::Health, .. } => {
                 self.list(records.iter().map(|record| HealthJson {
                     node: record.node(datacenter),
-                    service: record.listed_service(),
-                    checks: std::iter::once(node_check(&record.alias.node)).chain(record.checks()).collect(),
+                    service: record.service(),
+                    checks: node_checks(&record.alias.node, std::slice::from_ref(record)).collect(),
                 }))
             }
         }
     }
 
     fn encode_node(&self, records: &[Record<'_>], shape: NodeShape, datacenter: &str) -> String {
-        let host = match records.first() {
-            Some(record) => Some((&record.alias.node, &record.alias.node_address)),
-            None => self.own_node.as_ref().map(|own| (&own.name, &own.address)),
-        };
-        let node = host.map(|(name, address)| NodeJson::new(name, address, datacenter));
+        let own = || self.own_node.as_ref().map(|own| NodeJson::new(&own.name, &own.address, datacenter));
+        let node = node_of(records, datacenter).or_else(own);
         match shape {
             NodeShape::ById => to_json(&node.map(|node| node_services(node, records, &self.filter))),
             NodeShape::List => {
                 let services =
-                    records.iter().map(Record::listed_service).filter(|service| self.filter.selects(service));
-                to_json(&json!({ "Node": node, "Services": host.map(|_| Vec::from_iter(services)) }))
+                    services_of(records).map(Record::service).filter(|service| self.filter.selects(service));
+                let services = node.is_some().then(|| Vec::from_iter(services));
+                to_json(&NodeServicesJson { node, services })
             }
-            NodeShape::Checks => self.list(host.into_iter().flat_map(|(name, _)| node_checks(name, records))),
+            NodeShape::Checks => self.list(node.into_iter().flat_map(|node| node_checks(node.node, records))),
         }
     }
 
@@ -199,8 +196,14 @@ impl Query {
 
     /// Returns whether an instance passes the query's conditions, apart from its filter expression.
     pub fn selects(&self, entry: &ParsedEntry) -> bool {
+        let alias = entry.alias().filter(|_| !entry.is_imported());
+        let metadata = alias.and_then(|alias| alias.catalog.as_ref()).map(|catalog| &catalog.node_metadata);
+        let has_entry =
+            |(key, value): &(String, String)| metadata.and_then(|own| own.get(key)) == Some(value);
         match &self.selection {
-            _ if self.needs_node_meta => false,
+            _ if !self.node_metadata.iter().all(has_entry) => false,
+            Selection::Nodes | Selection::Node(..) => true,
+            _ if entry.alias().is_some_and(Alias::is_node) => false,
             // Clients such as Spring call critical instances too. Monitoring still finds the failed check.
             Selection::Service { shape: Shape::Health | Shape::Catalog, .. }
                 if entry.state().departure == Some(Departure::Replaced) =>
@@ -223,7 +226,18 @@ pub fn is_named(node: &str, name: &str) -> bool {
 }
 
 fn node_checks<'a>(node: &'a str, records: &'a [Record<'a>]) -> impl Iterator<Item = CheckJson<'a>> {
-    std::iter::once(node_check(node)).chain(records.iter().flat_map(Record::checks))
+    // An external node has no agent.
+    let has_agent = records.is_empty() || records.iter().any(|record| record.alias.catalog.is_none());
+    has_agent.then(|| node_check(node)).into_iter().chain(services_of(records).flat_map(Record::checks))
+}
+
+/// Returns the node that these instances are on. Its own record is more recent than their copies.
+fn node_of<'a>(records: &'a [Record<'a>], datacenter: &'a str) -> Option<NodeJson<'a>> {
+    Some(records.iter().find(|record| record.alias.is_node()).or(records.first())?.node(datacenter))
+}
+
+fn services_of<'a>(records: &'a [Record<'a>]) -> impl Iterator<Item = &'a Record<'a>> {
+    records.iter().filter(|record| !record.alias.is_node())
 }
 
 fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
@@ -237,15 +251,19 @@ fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<
 /// Builds the response that lists one Consul node's instances, keyed by id. Instances of different services
 /// can have the same id if they were not registered through Consul's API. A repeated id gets the key
 /// `SERVICE/ID`.
-fn node_services<'a>(node: NodeJson<'a>, records: &'a [Record<'a>], filter: &Filter) -> NodeServicesJson<'a> {
+fn node_services<'a>(
+    node: NodeJson<'a>,
+    records: &'a [Record<'a>],
+    filter: &Filter,
+) -> NodeServicesJson<'a, BTreeMap<String, ServiceJson<'a>>> {
     let mut services = BTreeMap::new();
-    for record in records {
+    for record in services_of(records) {
         let (id, service) = (&record.alias.id, &record.alias.service);
         let key = if services.contains_key(id) { format!("{service}/{id}") } else { id.clone() };
-        services.insert(key, record.listed_service());
+        services.insert(key, record.service());
     }
     services.retain(|_, service| filter.selects(service));
-    NodeServicesJson { node, services }
+    NodeServicesJson { node: Some(node), services }
 }
 
 fn to_json(value: &impl Serialize) -> String {

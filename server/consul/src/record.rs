@@ -10,6 +10,7 @@ use std::net::IpAddr;
 
 use quorate_core::registry::{Alias, CheckState, Health, HealthCheck, Mode, ParsedEntry, ServiceName};
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::node;
 
@@ -19,7 +20,7 @@ pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
 /// The id of the check that Consul reports for every node.
 pub const NODE_CHECK: &str = "serfHealth";
 
-/// Nodes are not stored, so they never change.
+/// The node of a host that calls the agent's endpoints is not stored, so it never changes.
 const NODE_INDEX: u64 = 1;
 
 /// Parses the status of a check.
@@ -50,16 +51,21 @@ pub struct Record<'a> {
 pub struct NodeJson<'a> {
     #[serde(rename = "ID")]
     id: String,
-    node: &'a str,
+    pub node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: NodeAddresses<'a>,
-    meta: Empty,
+    tagged_addresses: NodeTags<'a>,
+    meta: NodeTags<'a>,
     create_index: u64,
     modify_index: u64,
 }
 
-type NodeAddresses<'a> = BTreeMap<&'static str, &'a str>;
+/// A node's tagged addresses, or its metadata.
+type NodeTags<'a> = BTreeMap<&'a str, &'a str>;
+
+fn node_tags(stored: &BTreeMap<String, String>) -> NodeTags<'_> {
+    stored.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
+}
 
 impl<'a> NodeJson<'a> {
     pub fn new(node: &'a str, address: &'a str, datacenter: &'a str) -> NodeJson<'a> {
@@ -70,7 +76,7 @@ impl<'a> NodeJson<'a> {
             address,
             datacenter,
             tagged_addresses: tags.map(|tag| (*tag, address)).collect(),
-            meta: Empty {},
+            meta: NodeTags::new(),
             create_index: NODE_INDEX,
             modify_index: NODE_INDEX,
         }
@@ -139,12 +145,29 @@ pub struct ServiceJson<'a> {
     port: u16,
     weights: Weights,
     enable_tag_override: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    proxy: Option<ProxyJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    connect: Option<Empty>,
+    proxy: ProxyJson,
+    connect: Empty,
     create_index: u64,
     modify_index: u64,
+}
+
+/// An instance as an agent lists it. It has another order than in the catalog, and omits Connect, as Nomad expects.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AgentServiceJson<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    service: &'a str,
+    tags: Vec<&'a str>,
+    meta: BTreeMap<&'a String, &'a String>,
+    port: u16,
+    address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
+    weights: Weights,
+    enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_hash: Option<String>,
 }
 
 /// An item of `catalog/service/NAME`.
@@ -156,8 +179,8 @@ pub struct CatalogJson<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: NodeAddresses<'a>,
-    node_meta: Empty,
+    tagged_addresses: NodeTags<'a>,
+    node_meta: NodeTags<'a>,
     service_kind: &'a str,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
@@ -176,8 +199,7 @@ pub struct CatalogJson<'a> {
     modify_index: u64,
 }
 
-/// A health check in Consul's JSON format. Its `Definition` is left empty, because the headers of an HTTP
-/// probe may contain secrets.
+/// A health check in Consul's JSON format. As in Consul, only a check from the catalog has a `Definition`.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CheckJson<'a> {
@@ -193,7 +215,7 @@ pub struct CheckJson<'a> {
     service_name: &'a str,
     service_tags: Vec<&'a str>,
     r#type: &'static str,
-    definition: Empty,
+    definition: Cow<'a, BTreeMap<String, Value>>,
     create_index: u64,
     modify_index: u64,
 }
@@ -209,13 +231,20 @@ impl<'a> Record<'a> {
             (alias.id, alias.node, alias.uses_node_address) =
                 (instance.id.clone(), instance.address.clone(), false);
             alias.node_address.clone_from(&instance.address);
+            alias.catalog = None;
             Cow::Owned(alias)
         });
         Record { entry, alias, is_native }
     }
 
     pub fn node(&'a self, datacenter: &'a str) -> NodeJson<'a> {
-        NodeJson::new(&self.alias.node, &self.alias.node_address, datacenter)
+        let node = NodeJson::new(&self.alias.node, &self.alias.node_address, datacenter);
+        let Some(catalog) = &self.alias.catalog else { return node };
+        NodeJson {
+            tagged_addresses: node_tags(&catalog.node_tagged_addresses),
+            meta: node_tags(&catalog.node_metadata),
+            ..node
+        }
     }
 
     pub fn tags(&self) -> Vec<&str> {
@@ -244,8 +273,8 @@ impl<'a> Record<'a> {
             port,
             weights: Weights { passing: instance.weight, warning },
             enable_tag_override: alias.enables_tag_override,
-            proxy: None,
-            connect: None,
+            proxy: ProxyJson::default(),
+            connect: Empty {},
             create_index: self.entry.registered.0,
             modify_index: self.entry.changed.0,
         }
@@ -277,9 +306,31 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Returns the instance as the catalog lists it. An agent's own list omits Connect, and Nomad relies on that.
-    pub fn listed_service(&self) -> ServiceJson<'_> {
-        ServiceJson { proxy: Some(ProxyJson::default()), connect: Some(Empty {}), ..self.service() }
+    pub fn agent_service(&self) -> AgentServiceJson<'_> {
+        let ServiceJson {
+            id,
+            service,
+            tags,
+            address,
+            tagged_addresses,
+            meta,
+            port,
+            weights,
+            enable_tag_override,
+            ..
+        } = self.service();
+        AgentServiceJson {
+            id,
+            service,
+            tags,
+            meta,
+            port,
+            address,
+            tagged_addresses,
+            weights,
+            enable_tag_override,
+            content_hash: None,
+        }
     }
 
     /// Returns the instance's checks in Consul's format. A synthetic check represents its health if no other
@@ -288,6 +339,20 @@ impl<'a> Record<'a> {
         let (instance, id) = (&self.entry.instance, &self.alias.id);
         let own = if self.is_native { &[] } else { self.entry.checks() };
         let mut checks: Vec<_> = own.iter().map(|check| self.stored_check(check.clone())).collect();
+        for listed in self.alias.catalog.iter().flat_map(|catalog| &catalog.checks) {
+            let definition = Cow::Borrowed(&listed.definition);
+            if let Some(health) = listed.status.as_deref().and_then(parse_health) {
+                let check = self.check(listed.id.clone(), listed.name.clone(), health);
+                checks.push(CheckJson {
+                    notes: listed.notes.clone(),
+                    output: listed.output.clone(),
+                    definition,
+                    ..check
+                });
+            } else if let Some(probed) = checks.iter_mut().find(|check| check.check_id == listed.id) {
+                probed.definition = definition;
+            }
+        }
         if checks.is_empty() && (self.is_native || instance.health != Health::Passing) {
             let name = format!("Service '{}' check", self.alias.service);
             let output = instance.reason.clone();

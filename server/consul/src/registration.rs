@@ -5,7 +5,7 @@ use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
-use quorate_core::registry::{Alias, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
+use quorate_core::registry::{Alias, CatalogEntry, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 use quorate_discovery::directory::Found;
 use quorate_discovery::registrar::{Inheritance, Lifetime};
@@ -13,22 +13,37 @@ use quorate_discovery::registrar::{Inheritance, Lifetime};
 use crate::check_definition::{self, Context};
 use crate::failure::{Failure, quoted};
 use crate::fields::Fields;
-use crate::node::Node;
 use crate::record::{MAINTENANCE_PREFIX, parse_health};
 use crate::request::Call;
 use crate::service_definition;
 
 /// Handles `agent/service/register`.
 pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
-    let (discovery, node) = (call.discovery(), call.node()?);
-    let (instance, alias) = service_definition::parse(call, fields, &node)?;
-    let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
+    let (instance, alias) = service_definition::parse(call, fields, &call.node()?)?;
     // Clients repeat their registration, which must not undo an operator's maintenance, or their own process's drain.
     let inheritance = match call.flag("replace-existing-checks")? {
         Some(true) => Inheritance::Mode,
         _ => Inheritance::ModeAndChecks,
     };
-    check_ids_are_free(call, &node, &id, &instance.checks()).await?;
+    store(call, &alias, instance, inheritance).await
+}
+
+/// Registers an instance, whose alias is `alias`.
+pub async fn store(
+    call: &Call<'_>,
+    alias: &Alias,
+    instance: Instance,
+    inheritance: Inheritance,
+) -> Result<(), Failure> {
+    let discovery = call.discovery();
+    let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
+    if service.service() == CatalogEntry::NODES && !alias.is_node() {
+        return Err(Failure::invalid(format!(
+            "the name {} is reserved for the catalog's nodes",
+            CatalogEntry::NODES
+        )));
+    }
+    check_ids_are_free(call, &alias.node, &id, &instance.checks()).await?;
     // Many clients repeat their registration periodically. That should neither write to the log nor be throttled.
     if is_registered(call, &service, &instance) {
         discovery.directory().wait_fresh(Consistency::Linearizable).await?;
@@ -44,8 +59,9 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
         .await
         .map_err(|error| call.explain(error, &service, "cdrw"))?;
     // An id belongs to one service, so it leaves the services in which it was registered earlier.
-    for (earlier, entry) in in_namespace(call, discovery.directory().find_by_alias(&node.name, &alias.id)) {
+    for (earlier, entry) in in_namespace(call, discovery.directory().find_by_alias(&alias.node, &alias.id)) {
         if earlier != service
+            && !alias.is_node()
             && entry.registered < registered.zxid
             && let Err(error) = remove_instance(call, &earlier, &entry.instance.id).await
         {
@@ -99,12 +115,12 @@ fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) ->
 /// be unique per node, because a TTL update names only the check, not its instance.
 async fn check_ids_are_free(
     call: &Call<'_>,
-    node: &Node,
+    node: &str,
     instance: &str,
     checks: &[HealthCheck],
 ) -> Result<(), Failure> {
     let is_taken = |check: &&HealthCheck| {
-        let owners = in_namespace(call, call.directory().find_by_check(&node.name, &check.id));
+        let owners = in_namespace(call, call.directory().find_by_check(node, &check.id));
         owners.iter().any(|(_, entry)| entry.instance.id != instance)
     };
     if checks.iter().any(|check| is_taken(&check)) {
@@ -127,7 +143,7 @@ pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove_instance(call: &Call<'_>, service: &ServiceName, id: &str) -> Result<(), Error> {
+pub async fn remove_instance(call: &Call<'_>, service: &ServiceName, id: &str) -> Result<(), Error> {
     call.discovery().instances().leave(service, id, &call.identities).await
 }
 
@@ -196,7 +212,7 @@ pub async fn register_check(call: &Call<'_>, mut fields: Fields) -> Result<(), F
     } else if check.id.is_empty() {
         check.id.clone_from(&check.name);
     }
-    check_ids_are_free(call, &call.node()?, &entry.instance.id, std::slice::from_ref(&check)).await?;
+    check_ids_are_free(call, &call.node()?.name, &entry.instance.id, std::slice::from_ref(&check)).await?;
     call.discovery().instances().put_check(&service, &entry.instance.id, check, &call.identities).await?;
     Ok(())
 }
@@ -268,9 +284,11 @@ async fn find_instances(call: &Call<'_>, id: &str) -> Result<Vec<Found>, Failure
     Ok(in_namespace(call, call.directory().find_by_alias(&node.name, id)))
 }
 
-/// Keeps the instances of the request's namespace.
+/// Keeps the instances of the request's namespace, without those that stand for nodes.
 pub fn in_namespace(call: &Call<'_>, mut found: Vec<Found>) -> Vec<Found> {
-    found.retain(|(service, _)| service.namespace() == call.namespace);
+    found.retain(|(service, entry)| {
+        service.namespace() == call.namespace && !entry.alias().is_some_and(Alias::is_node)
+    });
     found
 }
 

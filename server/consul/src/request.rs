@@ -96,14 +96,19 @@ impl<'a> Call<'a> {
         if self.nonempty("partition").is_some_and(|partition| partition != "default") {
             return Err(Failure::invalid("partition is not supported: Quorate has no admin partitions"));
         }
-        match self.nonempty("dc") {
-            Some(other) if !other.eq_ignore_ascii_case(self.datacenter()) => Err(Failure::invalid(format!(
-                "No path to datacenter: dc is {}, but consul_datacenter is {:?}",
-                quoted(other),
-                self.datacenter()
-            ))),
-            _ => Ok(()),
+        self.check_datacenter("dc", self.nonempty("dc").unwrap_or_default())
+    }
+
+    /// Fails if the parameter or field `name` selects another datacenter.
+    pub fn check_datacenter(&self, name: &str, given: &str) -> Result<(), Failure> {
+        if given.is_empty() || given.eq_ignore_ascii_case(self.datacenter()) {
+            return Ok(());
         }
+        Err(Failure::invalid(format!(
+            "No path to datacenter: {name} is {}, but consul_datacenter is {:?}",
+            quoted(given),
+            self.datacenter()
+        )))
     }
 
     /// Returns the request's filter for items of this type.

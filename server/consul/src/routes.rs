@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use axum::{Json, Router};
 use bytes::Bytes;
 use quorate_coordination::serving::Serving;
 use quorate_core::kv::layout::percent_decode;
@@ -24,7 +24,7 @@ use crate::kv::session::{self, Scope};
 use crate::query::{NodeShape, Query, Selection, Shape, is_named};
 use crate::record::{health_name, parse_health};
 use crate::request::Call;
-use crate::{Components, Shared, agent, blocking, kv, node, registration};
+use crate::{Components, Shared, agent, blocking, catalog, kv, node, registration};
 
 /// The maximum size of a request body outside the KV store, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;
@@ -83,10 +83,12 @@ enum Write {
     DeregisterCheck,
     UpdateCheck,
     Heartbeat(Health),
+    RegisterExternal,
+    DeregisterExternal,
 }
 
 /// The paths below `/v1/`. A path that ends in a slash is followed by a name or an id. The first match wins.
-const ROUTES: [(&str, Endpoint); 36] = [
+const ROUTES: [(&str, Endpoint); 38] = [
     ("kv/", Endpoint::Store(Store::Key)),
     ("txn", Endpoint::Store(Store::Transaction)),
     ("session/create", Endpoint::Store(Store::CreateSession)),
@@ -111,6 +113,8 @@ const ROUTES: [(&str, Endpoint); 36] = [
     ("agent/members", Endpoint::Read(Read::Members)),
     ("agent/health/service/id/", Endpoint::Read(Read::OwnHealth { is_id: true })),
     ("agent/health/service/name/", Endpoint::Read(Read::OwnHealth { is_id: false })),
+    ("catalog/register", Endpoint::Write(Write::RegisterExternal)),
+    ("catalog/deregister", Endpoint::Write(Write::DeregisterExternal)),
     ("catalog/datacenters", Endpoint::Read(Read::Datacenters)),
     ("catalog/services", Endpoint::Read(Read::Services)),
     ("catalog/service/", Endpoint::Read(Read::Service(Shape::Catalog))),
@@ -127,10 +131,9 @@ const ROUTES: [(&str, Endpoint); 36] = [
 
 /// The features of Consul's API that Quorate does not implement, as `(path prefixes, feature name, suggested
 /// alternative)`. The name and the alternative appear in the error message.
-const UNSUPPORTED: [(&[&str], &str, &str); 4] = [
+const UNSUPPORTED: [(&[&str], &str, &str); 3] = [
     (&["connect", "agent/connect", "catalog/connect", "health/connect"], "Consul Connect", "use xDS"),
     (&["acl"], "Consul's ACL API", "use `quorate token` and `quorate role`"),
-    (&["catalog/register", "catalog/deregister"], "Writing to the catalog", "use /v1/agent/service/register"),
     (&["agent/maintenance"], "Node maintenance", "use /v1/agent/service/maintenance/ID"),
 ];
 
@@ -271,7 +274,9 @@ async fn serve(
             method == Method::PUT && head.uri.query().is_some_and(|query| query.contains("release="))
         }
         Endpoint::Store(store) => matches!(store, Store::RenewSession | Store::DestroySession),
-        Endpoint::Write(write) => !matches!(write, Write::Register | Write::RegisterCheck),
+        Endpoint::Write(write) => {
+            !matches!(write, Write::Register | Write::RegisterCheck | Write::RegisterExternal)
+        }
         Endpoint::Read(_) => false,
     };
     let mut call = Call::new(shared, components, caller, head).await?;
@@ -285,7 +290,10 @@ async fn serve(
         Endpoint::Read(endpoint) => retry_transient(|| read(&call, endpoint, name)).await,
         Endpoint::Write(endpoint) => {
             let fields = match endpoint {
-                Write::Register | Write::RegisterCheck => {
+                Write::Register
+                | Write::RegisterCheck
+                | Write::RegisterExternal
+                | Write::DeregisterExternal => {
                     let body = call.body(body, BODY_BYTES_MAX).await?;
                     namespaced_body(&mut call, &body)?
                 }
@@ -293,7 +301,10 @@ async fn serve(
                 _ => Fields::default(),
             };
             retry_transient(|| Box::pin(write(&call, endpoint, name, fields.clone()))).await?;
-            Ok(StatusCode::OK.into_response())
+            Ok(match endpoint {
+                Write::RegisterExternal | Write::DeregisterExternal => Json(true).into_response(),
+                _ => StatusCode::OK.into_response(),
+            })
         }
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
@@ -355,10 +366,11 @@ async fn read(call: &Call<'_>, endpoint: Read, name: &str) -> Result<Response, F
             }
         }
     };
-    let needs_node_meta = call.nonempty("node-meta").is_some();
-    if needs_node_meta {
-        report_node_meta(call);
-    }
+    let pairs = call.values("node-meta").filter(|pair| !pair.is_empty());
+    let node_metadata = pairs
+        .map(|pair| pair.split_once(':').unwrap_or((pair, "")))
+        .map(|(key, value)| (key.into(), value.into()))
+        .collect();
     let namespace = match &selection {
         Selection::Service { name, .. } => name.namespace().into(),
         _ => call.namespace.clone(),
@@ -368,28 +380,15 @@ async fn read(call: &Call<'_>, endpoint: Read, name: &str) -> Result<Response, F
         Selection::Node(name, _) => call.node().ok().filter(|own| is_named(&own.name, name)),
         _ => None,
     };
-    blocking::respond(call, &Query { namespace, selection, filter, own_node, needs_node_meta }).await
-}
-
-/// Tells the operator why a client finds nothing. Clients have relied on the empty result, so it is no error.
-fn report_node_meta(call: &Call<'_>) {
-    let count =
-        call.coordinator().metrics().requests.with_label_values(&["consul", "node-meta", "unimplemented"]);
-    count.inc();
-    // Clients repeat their queries without end.
-    if count.get().is_power_of_two() {
-        tracing::warn!(
-            client = ?call.caller.address,
-            queries = count.get(),
-            "a Consul query with node-meta matches nothing, because nodes have no metadata; filter by the service's"
-        );
-    }
+    blocking::respond(call, &Query { namespace, selection, filter, own_node, node_metadata }).await
 }
 
 async fn write(call: &Call<'_>, endpoint: Write, id: &str, fields: Fields) -> Result<(), Failure> {
     match endpoint {
         Write::Register => registration::register(call, fields).await,
         Write::RegisterCheck => registration::register_check(call, fields).await,
+        Write::RegisterExternal => catalog::register(call, fields).await,
+        Write::DeregisterExternal => catalog::deregister(call, fields).await,
         Write::Deregister => registration::deregister(call, id).await,
         Write::Maintenance => registration::maintenance(call, id).await,
         Write::DeregisterCheck => registration::deregister_check(call, id).await,
@@ -403,7 +402,11 @@ async fn write(call: &Call<'_>, endpoint: Write, id: &str, fields: Fields) -> Re
 /// Parses the request's JSON body. Its `Namespace` field, if set, overrides the request's namespace.
 fn namespaced_body(call: &mut Call<'_>, body: &[u8]) -> Result<Fields, Failure> {
     let mut fields = Fields::parse(body)?;
-    let namespace = fields.text("Namespace")?;
+    let mut namespace = fields.text("Namespace")?;
+    if namespace.is_empty() {
+        // The catalog's registration has it in its service.
+        namespace = fields.clone().object("Service")?.text("Namespace")?;
+    }
     if !namespace.is_empty() {
         check_label("Namespace", &namespace)?;
         call.namespace = namespace;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::check_definition::{self, Context};
 use crate::failure::{Failure, quoted};
-use crate::fields::{Fields, is_empty};
+use crate::fields::Fields;
 use crate::node::Node;
 use crate::request::Call;
 
@@ -37,7 +37,7 @@ pub fn parse(call: &Call<'_>, mut fields: Fields, node: &Node) -> Result<(Instan
     let mut instance = Instance::new(scoped_label(&node.name, &alias.id), address, fields.number("Port")?);
     instance.ports.retain(|_, port| *port != 0);
     alias.address = make_address_storable(&mut instance);
-    for (key, value) in metadata(&mut fields)? {
+    for (key, value) in metadata(&mut fields, "Meta")? {
         let fits = instance.metadata.len() < USER_ENTRIES_MAX && !value.contains(char::is_control);
         let entries = if fits { &mut instance.metadata } else { &mut alias.metadata };
         entries.insert(key, value);
@@ -76,7 +76,7 @@ pub fn parse(call: &Call<'_>, mut fields: Fields, node: &Node) -> Result<(Instan
 
 /// Converts the instance's address to one that the registry accepts, and returns the original if it differs. Consul
 /// accepts any text. One that is no host becomes a name that never resolves, so no other API dials a wrong host.
-fn make_address_storable(instance: &mut Instance) -> Option<String> {
+pub fn make_address_storable(instance: &mut Instance) -> Option<String> {
     let given = std::mem::take(&mut instance.address);
     instance.address = given.trim_matches(['[', ']']).trim_end_matches('.').into();
     if check_address("Address", &instance.address).is_err() || instance.normalize_address().is_err() {
@@ -85,14 +85,14 @@ fn make_address_storable(instance: &mut Instance) -> Option<String> {
     (given != instance.address).then_some(given)
 }
 
-/// Consumes the `Meta` field and validates its keys by Consul's rule. That rule forbids colons, so a client
+/// Consumes a field with metadata and validates its keys by Consul's rule. That rule forbids colons, so a client
 /// cannot set the registry's reserved keys, which contain one.
-fn metadata(fields: &mut Fields) -> Result<BTreeMap<String, String>, Failure> {
-    let metadata: BTreeMap<String, Option<String>> = fields.take("Meta", "an object with string values")?;
+pub fn metadata(fields: &mut Fields, name: &str) -> Result<BTreeMap<String, String>, Failure> {
+    let metadata: BTreeMap<String, Option<String>> = fields.take(name, "an object with string values")?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     if let Some(key) = metadata.keys().find(|key| !key.bytes().all(is_allowed)) {
         let reason = format!("has the key {}, but keys may contain only A-Z, a-z, 0-9, - and _", quoted(key));
-        return Err(fields.invalid("Meta", &reason));
+        return Err(fields.invalid(name, &reason));
     }
     Ok(metadata.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
 }
@@ -100,10 +100,7 @@ fn metadata(fields: &mut Fields) -> Result<BTreeMap<String, String>, Failure> {
 /// Consumes the `Check` and `Checks` fields of a registration, and returns their health checks. A check
 /// without an id or a name gets Consul's default for it.
 fn checks(fields: &mut Fields, alias: &Alias, context: &Context<'_>) -> Result<Vec<HealthCheck>, Failure> {
-    let single = fields.value("Check").map(|check| ("Check".to_owned(), check));
-    let listed = fields.take::<Vec<Value>>("Checks", "a list of objects")?.into_iter().enumerate();
-    let all = single.into_iter().chain(listed.map(|(index, check)| (format!("Checks[{index}]"), check)));
-    let given: Vec<_> = all.filter(|(_, check)| !is_empty(check)).collect();
+    let given = check_definition::listed(fields)?;
     let is_only = given.len() == 1;
     let parse = |(index, (path, check)): (usize, (String, Value))| {
         let mut check = Fields::nested(&path, check)?;

@@ -12,26 +12,20 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
-use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use flate2::Compression;
-use flate2::bufread::GzEncoder;
 use parking_lot::Mutex;
-use quorate_coordination::client_memory::SharedCharge;
 use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{ParsedEntry, Service, layout};
 use quorate_discovery::Directory;
-use quorate_runtime::threads::long_work;
-use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::body::SharedBody;
 use crate::failure::Failure;
 use crate::items::Items;
 use crate::query::{Query, Selection, Shape};
@@ -43,6 +37,13 @@ const RETENTION: Duration = Duration::from_secs(60);
 /// Each time this many bytes have been added to the query cache, all entries that no request is using are
 /// evicted.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
+/// While the cache holds more than this, a query that starts to wait drops the results that few others share. It exceeds
+/// [`GROWTH_BYTES_MAX`], which unused results may take.
+const HELD_BYTES_MAX: usize = 96 << 20;
+/// What the cache may hold for each waiting query in any case. `consul_blocking_queries` limits their number.
+const WAITER_BYTES_MAX: usize = 16 << 10;
+/// The estimated memory that a query's cache needs for each instance, apart from its encoding.
+const INSTANCE_BYTES: usize = 200;
 /// The estimated fixed overhead of one cached query, in bytes, excluding the query itself and its results.
 const VIEW_BYTES: usize = 1024;
 /// The maximum number of cached results per query. Callers with different permissions need different results.
@@ -56,6 +57,20 @@ pub struct Views {
     by_query: Mutex<HashMap<Query, (Arc<View>, Instant)>>,
     /// The bytes added to the cache since it last evicted all queries that no request was using.
     growth: AtomicUsize,
+    /// The sum of all [`Held`].
+    held: Arc<AtomicUsize>,
+}
+
+/// The bytes that one query's cache holds, which count towards a total until this is dropped.
+struct Held {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// The cached results of one query. Callers wait for the lock while the first of them encodes a new result.
@@ -78,6 +93,7 @@ struct Cached {
     items: Items,
     /// The size of the first result of the last version, which the next one replaces.
     bytes: usize,
+    held: Option<Held>,
 }
 
 /// Identifies the state of the registry and of the permissions that a query depends on.
@@ -110,31 +126,9 @@ pub struct Encoded {
     pub changed: u64,
     /// Equal for two results that have the same content.
     pub digest: u128,
-    pub body: Bytes,
+    pub body: SharedBody,
     /// Whether the caller may not read some instances of the services that the query reads.
     pub is_filtered: bool,
-    /// Counts `body` once towards the member's limit on unsent response bytes, however many clients it is
-    /// being sent to.
-    pub charge: SharedCharge,
-    gzip: Arc<OnceCell<(Bytes, SharedCharge)>>,
-}
-
-impl Encoded {
-    /// Returns the body in gzip, which is computed once for all clients, or `None` if the body fits into a packet.
-    pub async fn compressed(&self) -> Option<&(Bytes, SharedCharge)> {
-        if self.body.len() < 1400 {
-            return None;
-        }
-        let compress = || {
-            let mut compressed = Vec::new();
-            // All clients share the result, so the smaller output is worth the extra time over level 1.
-            GzEncoder::new(&self.body[..], Compression::new(2))
-                .read_to_end(&mut compressed)
-                .expect("memory is readable");
-            (compressed.into(), SharedCharge::default())
-        };
-        Some(self.gzip.get_or_init(|| Box::pin(long_work(compress))).await)
-    }
 }
 
 impl Views {
@@ -151,6 +145,22 @@ impl Views {
         });
         *used = Instant::now();
         view.clone()
+    }
+
+    /// Drops the results of a query that starts to wait, if the cache is too large. They are encoded again on demand.
+    pub async fn limit_waiting(&self, view: &Arc<View>) {
+        if self.held.load(Ordering::Relaxed) <= HELD_BYTES_MAX {
+            return;
+        }
+        let mut cached = view.0.lock().await;
+        if cached.held.as_ref().is_some_and(|held| held.bytes > Arc::strong_count(view) * WAITER_BYTES_MAX) {
+            *cached = Cached { version: cached.version, bytes: cached.bytes, ..Cached::default() };
+        }
+    }
+
+    fn hold(&self, bytes: usize) -> Held {
+        self.held.fetch_add(bytes, Ordering::Relaxed);
+        Held { bytes, total: self.held.clone() }
     }
 
     /// Periodically evicts the cached results of queries that have not been used for [`RETENTION`].
@@ -178,7 +188,7 @@ impl View {
         let mut cached = self.0.lock().await;
         let registry_version = call.directory().registry_version();
         cached.refresh(call, query, registry_version);
-        let Cached { version, services, results, items, bytes, .. } = &mut *cached;
+        let Cached { version, services, results, items, bytes, held, .. } = &mut *cached;
 
         let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
         for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
@@ -223,10 +233,8 @@ impl View {
                     index: *version,
                     changed: *version,
                     digest,
-                    body,
+                    body: SharedBody::new(body),
                     is_filtered,
-                    charge: SharedCharge::default(),
-                    gzip: Arc::default(),
                 })
             }
         };
@@ -236,7 +244,12 @@ impl View {
         {
             result.index = result.index.max(registry_version.0);
         }
-        Ok(result.clone())
+        let result = result.clone();
+        let instances: usize =
+            services.iter().map(|loaded| loaded.public.len() + loaded.restricted.len()).sum();
+        let encoded: usize = results.values().map(|result| result.body.json.len()).sum();
+        *held = Some(call.shared.views.hold(instances * INSTANCE_BYTES + encoded));
+        Ok(result)
     }
 }
 

@@ -44,6 +44,8 @@ pub async fn serve<I>(
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();
     builder
         .http1()
+        // Go's servers spell headers this way, and some of Consul's clients compare the bytes.
+        .title_case_headers(true)
         .timer(TokioTimer::new())
         .header_read_timeout(headers_timeout)
         .max_buf_size(BUFFER_BYTES_MAX);

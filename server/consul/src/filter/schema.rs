@@ -1,7 +1,7 @@
 //! The selectors of each kind of item. They include fields that Quorate leaves empty, such as those of Connect, because
 //! filters often exclude proxies by them.
 
-use self::Type::{Flag, Integer, List, Map, NodeMeta, Object, Text};
+use self::Type::{Flag, Integer, List, Map, Object, Text};
 use super::Step;
 
 /// The type of an item or a field.
@@ -13,8 +13,6 @@ pub enum Type {
     List(&'static Type),
     Map(&'static Type),
     Object(&'static [(&'static str, Type)]),
-    /// Quorate stores none, so a filter on it would silently select nothing.
-    NodeMeta,
 }
 
 impl Type {
@@ -42,9 +40,6 @@ impl Type {
                 }
                 _ => return Err("is unknown, because a part of it has no fields".into()),
             };
-            if matches!(current, NodeMeta) {
-                return Err("is not supported: nodes have no metadata, so use the service's".into());
-            }
         }
         Ok((path, current))
     }
@@ -61,7 +56,7 @@ pub const NODE: Type = Object(&[
     ("Datacenter", Text),
     ("PeerName", Text),
     ("TaggedAddresses", Map(&Text)),
-    ("Meta", NodeMeta),
+    ("Meta", Map(&Text)),
 ]);
 
 /// An instance, as the agent and a node list it.
@@ -104,7 +99,7 @@ pub const CATALOG: Type = Object(&[
     ("Datacenter", Text),
     ("PeerName", Text),
     ("TaggedAddresses", Map(&Text)),
-    ("NodeMeta", NodeMeta),
+    ("NodeMeta", Map(&Text)),
     ("ServiceKind", Text),
     ("ServiceID", Text),
     ("ServiceName", Text),

@@ -1,6 +1,8 @@
-//! The endpoint `kv/KEY`, and what it shares with [`txn`] and [`session`]. [`waiters`] wakes its blocking queries.
+//! The endpoint `kv/KEY`, and what it shares with [`txn`] and [`session`]. [`waiters`] wakes its blocking queries,
+//! and those for a prefix share their [`listings`].
 //! The rules are in [`quorate_core::kv`].
 
+pub mod listings;
 pub mod session;
 pub mod store_index;
 pub mod txn;
@@ -14,6 +16,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use quorate_coordination::client_memory::Charge;
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
@@ -24,7 +27,6 @@ use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
-use quorate_core::state::{KvListing, State};
 use quorate_runtime::threads::long_work;
 use serde::Serialize;
 
@@ -71,131 +73,129 @@ impl<'a> From<&'a KvEntry> for EntryJson<'a> {
     }
 }
 
-/// What a GET reads.
-struct Selection<'a> {
-    key: &'a [u8],
-    is_prefix: bool,
-    /// Set if only keys are listed.
-    separator: Option<&'a [u8]>,
-}
-
-impl Selection<'_> {
-    async fn inspect<T>(&self, call: &Call<'_>, inspect: impl Fn(&State) -> T) -> T {
-        let (view, reads) = (call.coordinator().view(), call.coordinator().reads());
-        let is_long = |state: &State| self.is_prefix && state.kv_prefix_exceeds(self.key, QUICK_NODES_MAX);
-        match view.with_state(|state| (!is_long(state)).then(|| inspect(state))) {
-            Some(result) => result,
-            None => Box::pin(reads.run_long_read(|| view.with_state(&inspect))).await,
-        }
-    }
-
-    fn changed(&self, state: &State) -> Zxid {
-        if self.is_prefix { state.kv_prefix_changed(self.key) } else { state.kv_key_changed(self.key) }
-    }
-
-    /// Waits until the selected keys have changed since `index`.
-    async fn until_changed(&self, call: &Call<'_>, index: u64) {
-        let mut waiter = call.shared.kv_waiters.subscribe(self.key, self.is_prefix);
-        while self.inspect(call, |state| self.changed(state).0 <= index).await {
-            waiter.woken().await;
-        }
-    }
-
-    /// Returns whether this may be a backup with `consul kv export`, which would not report omitted keys: a recursive
-    /// read by a caller that may take a snapshot. If every client may, only a read of the whole store counts.
-    fn is_export(&self, call: &Call<'_>, state: &State, is_administration_open: bool) -> bool {
-        self.is_prefix
-            && self.separator.is_none()
-            && (state.has_role(&call.identities, Role::Operator)
-                || is_administration_open && self.key.is_empty())
-    }
-
-    /// Returns the result and its index.
-    async fn read(&self, call: &Call<'_>) -> Result<(KvListing, Zxid), Error> {
-        let is_administration_open = !call.coordinator().authorizer().requires_roles();
-        let read = |state: &State| {
-            let listing = match self.is_prefix {
-                // As in Consul, a denied prefix looks empty. Spring reads prefixes that usually do not exist, and does
-                // not start after a denial. But a backup of the whole store must not succeed with nothing.
-                true => match state.kv_list(self.key, self.separator, &call.identities, |_| Ok(())) {
-                    Err(error) if error.kind == ErrorKind::NoAuth && !self.key.is_empty() => {
-                        KvListing { entries: Vec::new(), is_filtered: true }
-                    }
-                    listing => listing?,
-                },
-                false => KvListing {
-                    entries: Vec::from_iter(state.kv_get(self.key, &call.identities)?),
-                    is_filtered: false,
-                },
-            };
-            if listing.is_filtered && self.is_export(call, state, is_administration_open) {
-                return Err(Error::new(ErrorKind::NoAuth, INCOMPLETE_EXPORT));
-            }
-            // Consul gives an empty result the index of the whole store. A listing with a separator gets it too,
-            // because it does not visit all of its keys.
-            let is_global = listing.entries.is_empty() || self.separator.is_some_and(|own| !own.is_empty());
-            Ok((listing, if is_global { call.shared.kv_index.get(state) } else { self.changed(state) }))
-        };
-        self.inspect(call, read).await
-    }
-}
-
 /// Handles `GET kv/KEY`.
 pub async fn get(call: &Call<'_>, key: &[u8]) -> Result<Response, Failure> {
     // Consul still accepts its early misspelling.
     let separator = call.nonempty("separator").or(call.nonempty("seperator")).unwrap_or_default();
     let separator = call.has("keys").then_some(separator.as_bytes());
-    let selection = Selection { key, is_prefix: separator.is_some() || call.has("recurse"), separator };
-    let (path, wait) = (path_of(call, key, selection.is_prefix)?, Wait::parse(call)?);
+    let is_prefix = separator.is_some() || call.has("recurse");
+    let (path, wait) = (path_of(call, key, is_prefix)?, Wait::parse(call)?);
     prepare_read(call).await?;
-    let first = selection.read(call).await;
-    let what = if selection.is_prefix { "list" } else { "get" };
-    let rejection = match &first {
-        Ok((listing, _)) => (listing.entries.is_empty() && listing.is_filtered).then_some(ErrorKind::NoAuth),
-        Err(error) => Some(error.kind),
+    match is_prefix {
+        true => get_prefix(call, key, separator, &path, wait).await,
+        false => get_key(call, key, &path, wait).await,
+    }
+}
+
+async fn get_key(call: &Call<'_>, key: &[u8], path: &str, wait: Wait) -> Result<Response, Failure> {
+    let view = call.coordinator().view();
+    let read = || {
+        view.with_state(|state| {
+            let entry = state.kv_get(key, &call.identities)?;
+            // Consul gives an empty result the index of the whole store.
+            let index =
+                if entry.is_some() { state.kv_key_changed(key) } else { call.shared.kv_index.get(state) };
+            Ok::<_, Error>((entry, index))
+        })
     };
-    call.coordinator().authorizer().audit_read(what, &path, &call.identities, rejection);
-    let (mut listing, mut index) = first?;
-    let bytes = listing.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
-    call.coordinator().view().count_response(&call.identities, &path, bytes);
-    // The time of a response must not show when keys change that the caller may not read.
-    let is_denied = rejection.is_some();
-    if wait.index > 0
-        && (is_denied || selection.inspect(call, |state| selection.changed(state).0 <= wait.index).await)
-    {
-        // Spring watches its prefixes in turn, and relies on a missing one not to block once any key is newer.
-        let follows_store = listing.entries.is_empty() && (selection.is_prefix || index.0 > wait.index);
-        drop(listing);
+    let is_unchanged = || view.with_state(|state| state.kv_key_changed(key).0 <= wait.index);
+    let first = read();
+    call.coordinator().authorizer().audit_read(
+        "get",
+        path,
+        &call.identities,
+        first.as_ref().err().map(|error| error.kind),
+    );
+    let (mut entry, mut index) = first?;
+    view.count_response(
+        &call.identities,
+        path,
+        entry.as_ref().map_or(0, |entry| entry.key.len() + entry.value.len()),
+    );
+    if wait.index > 0 && is_unchanged() {
+        // Spring watches its keys in turn, and relies on a missing one not to block once any key is newer.
+        let follows_store = entry.take().is_none() && index.0 > wait.index;
+        let until_changed = async {
+            let mut waiter = call.shared.kv_waiters.subscribe(key, false);
+            while is_unchanged() {
+                waiter.woken().await;
+            }
+        };
         let changed = async {
             tokio::select! {
-                () = selection.until_changed(call, wait.index), if !is_denied => {}
+                () = until_changed => {}
                 () = until_store_changed(call, wait.index), if follows_store => {}
             }
         };
         wait.until(call, changed).await?;
-        (listing, index) = selection.read(call).await?;
+        (entry, index) = read()?;
     }
-
-    let entries = &listing.entries[..];
-    let body = match entries {
-        // As in Consul, the list of all keys exists even if it is empty.
-        [] if !key.is_empty() || separator.is_none() => StatusCode::NOT_FOUND.into_response(),
-        [entry] if !selection.is_prefix && call.has("raw") => {
+    let body = match entry {
+        None => StatusCode::NOT_FOUND.into_response(),
+        Some(entry) if call.has("raw") => {
             // A stored page must not run scripts in a browser.
             let headers =
                 [(header::CONTENT_TYPE, "text/plain"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
             call.backlog().admit(entry.value.len())?;
-            (headers, call.backlog().hold(entry.value.clone())).into_response()
+            (headers, call.backlog().hold(entry.value)).into_response()
         }
-        _ if separator.is_some() => {
-            encode(call, entries, || {
-                Vec::from_iter(entries.iter().map(|entry| String::from_utf8_lossy(&entry.key)))
-            })
-            .await?
-        }
-        _ => encode(call, entries, || Vec::from_iter(entries.iter().map(EntryJson::from))).await?,
+        Some(entry) => encode(call, std::slice::from_ref(&entry), || [EntryJson::from(&entry)]).await?,
     };
-    Ok((blocking::headers(call, index.0)?, filter_mark(call, listing.is_filtered), body).into_response())
+    Ok((blocking::headers(call, index.0)?, body).into_response())
+}
+
+async fn get_prefix(
+    call: &Call<'_>,
+    key: &[u8],
+    separator: Option<&[u8]>,
+    path: &str,
+    wait: Wait,
+) -> Result<Response, Failure> {
+    let listing = call.shared.kv_listings.open(call, key, separator);
+    let read = async |index| {
+        let listed = listing.read(index).await?;
+        if listed.summary.is_filtered && separator.is_none() && may_be_export(call, key) {
+            return Err(Error::new(ErrorKind::NoAuth, INCOMPLETE_EXPORT));
+        }
+        Ok(listed)
+    };
+    let first = read(wait.index).await;
+    let rejection = match &first {
+        Ok(listed) => (listed.summary.is_empty && listed.summary.is_filtered).then_some(ErrorKind::NoAuth),
+        Err(error) => Some(error.kind),
+    };
+    call.coordinator().authorizer().audit_read("list", path, &call.identities, rejection);
+    let mut listed = first?;
+    call.coordinator().view().count_response(&call.identities, path, listed.summary.bytes);
+    // The time of a response must not show when keys change that the caller may not read.
+    let is_denied = rejection.is_some();
+    if wait.index > 0 && (is_denied || listed.changed.0 <= wait.index) {
+        // Spring watches its prefixes in turn, and relies on a missing one not to block once any key is newer.
+        let follows_store = listed.summary.is_empty;
+        drop(listed);
+        let changed = async {
+            tokio::select! {
+                bodies = listing.until_changed(wait.index), if !is_denied => Some(bodies),
+                () = until_store_changed(call, wait.index), if follows_store => None,
+            }
+        };
+        let _bodies = wait.until(call, changed).await?;
+        listed = read(0).await?;
+    }
+    let body = match &listed.body {
+        // Compressing pays only if several clients get the result.
+        Some(body) => body.respond(call, call.accepts_gzip() && listing.is_shared()).await?,
+        None => StatusCode::NOT_FOUND.into_response(),
+    };
+    Ok((blocking::headers(call, listed.index.0)?, filter_mark(call, listed.summary.is_filtered), body)
+        .into_response())
+}
+
+/// Returns whether a recursive read may be a backup with `consul kv export`, which would not report omitted keys. That
+/// is so if its caller may take a snapshot. If every client may, only a read of the whole store counts.
+fn may_be_export(call: &Call<'_>, key: &[u8]) -> bool {
+    call.coordinator().view().with_state(|state| state.has_role(&call.identities, Role::Operator))
+        || key.is_empty() && !call.coordinator().authorizer().requires_roles()
 }
 
 async fn until_store_changed(call: &Call<'_>, index: u64) {
@@ -292,12 +292,22 @@ async fn prepare_read(call: &Call<'_>) -> Result<(), Failure> {
     Ok(call.coordinator().reads().wait_fresh(Consistency::AtLeast(Zxid(1))).await?)
 }
 
-/// Encodes a response about `entries`, within the client's share of this member's memory.
+/// Encodes a response about `entries`.
 async fn encode<T: Serialize>(
     call: &Call<'_>,
     entries: &[KvEntry],
     document: impl FnOnce() -> T,
 ) -> Result<Response, Failure> {
+    let (body, _) = encode_charged(call, entries, document).await?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], call.backlog().hold(body)).into_response())
+}
+
+/// Encodes a document about `entries`, within the client's share of this member's memory.
+async fn encode_charged<T: Serialize>(
+    call: &Call<'_>,
+    entries: &[KvEntry],
+    document: impl FnOnce() -> T,
+) -> Result<(Bytes, Charge), Error> {
     let bytes: usize =
         entries.iter().map(|entry| ENTRY_BYTES + entry.key.len() + entry.value.len() / 3 * 4).sum();
     let mut charge = call.coordinator().request_budget().charge(call.client());
@@ -305,5 +315,5 @@ async fn encode<T: Serialize>(
     call.backlog().admit(bytes)?;
     let encode = || serde_json::to_vec(&document()).expect("a result has only string keys");
     let body = if bytes > BYTES_MAX { long_work(encode).await } else { encode() };
-    Ok(([(header::CONTENT_TYPE, "application/json")], call.backlog().hold(body.into())).into_response())
+    Ok((body.into(), charge))
 }

@@ -7,11 +7,13 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use quorate_core::access::roles::Role;
 use quorate_core::error::ErrorKind;
+use quorate_core::id::Zxid;
 use quorate_core::kv::session::{KvSession, KvSessionId, KvSessionOptions};
 use quorate_core::operations::command::{CloseReason, Operation};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::health_check::CHECKS_MAX;
 use quorate_core::registry::names::{check_count, check_text};
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -205,7 +207,7 @@ pub async fn list(call: &Call<'_>, scope: Scope, name: &str) -> Result<Response,
         Some(id) => (Vec::from_iter(view.with_state(|state| state.kv_session(id).map(describe))), false),
         None => call.coordinator().reads().run_long_read(|| visible(call, name)).await,
     };
-    let body = Value::from(sessions).to_string();
+    let body = serde_json::to_string(&sessions).expect("a session has only string keys");
     call.backlog().admit(body.len())?;
     Ok((
         headers,
@@ -217,7 +219,7 @@ pub async fn list(call: &Call<'_>, scope: Scope, name: &str) -> Result<Response,
 }
 
 /// Describes the sessions of `node`, or of all nodes if it is empty. Also returns whether any are hidden.
-fn visible(call: &Call<'_>, node: &str) -> (Vec<Value>, bool) {
+fn visible(call: &Call<'_>, node: &str) -> (Vec<SessionJson>, bool) {
     let (mut shown, hidden): (Vec<_>, Vec<_>) = call.coordinator().view().with_state(|state| {
         let is_operator = state.has_role(&call.identities, Role::Operator);
         let of_node = state
@@ -231,18 +233,35 @@ fn visible(call: &Call<'_>, node: &str) -> (Vec<Value>, bool) {
     (shown.iter().map(describe).collect(), !hidden.is_empty())
 }
 
-fn describe(KvSession { id, created, options, .. }: &KvSession) -> Value {
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SessionJson {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    node: String,
+    lock_delay: u64,
+    behavior: &'static str,
+    #[serde(rename = "TTL")]
+    ttl: String,
+    node_checks: Vec<&'static str>,
+    service_checks: Option<Vec<Value>>,
+    create_index: Zxid,
+    modify_index: Zxid,
+}
+
+fn describe(KvSession { id, created, options, .. }: &KvSession) -> SessionJson {
     let checks = Vec::from_iter(options.checks.iter().map(|(_, id)| json!({ "ID": id })));
-    json!({
-        "ID": id.to_string(),
-        "Name": options.name,
-        "Node": options.node,
-        "LockDelay": options.lock_delay_ns,
-        "Behavior": if options.deletes_keys { "delete" } else { "release" },
-        "TTL": options.ttl,
-        "NodeChecks": Vec::from_iter(options.has_node_check.then_some(NODE_CHECK)),
-        "ServiceChecks": (!checks.is_empty()).then_some(checks),
-        "CreateIndex": created,
-        "ModifyIndex": created,
-    })
+    SessionJson {
+        id: id.to_string(),
+        name: options.name.clone(),
+        node: options.node.clone(),
+        lock_delay: options.lock_delay_ns,
+        behavior: if options.deletes_keys { "delete" } else { "release" },
+        ttl: options.ttl.clone(),
+        node_checks: Vec::from_iter(options.has_node_check.then_some(NODE_CHECK)),
+        service_checks: (!checks.is_empty()).then_some(checks),
+        create_index: *created,
+        modify_index: *created,
+    }
 }

@@ -1,5 +1,7 @@
 //! The endpoint `txn`, with the verbs of the KV store.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -7,6 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_core::id::Zxid;
 use quorate_core::kv::session::KvSessionId;
 use quorate_core::kv::{Action, Condition, Conflict, KvOperation, KvTransaction, LockChange, Put, layout};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::session::parse_id;
@@ -18,6 +21,13 @@ use crate::request::Call;
 
 /// Consul's maximum number of operations, since its release 1.14.
 const OPERATIONS_MAX: usize = 128;
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct OutcomeJson<'a> {
+    results: Option<Vec<BTreeMap<&'static str, EntryJson<'a>>>>,
+    errors: Option<Vec<Value>>,
+}
 
 /// Handles `txn`. A transaction without writes bypasses the log.
 pub async fn run(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
@@ -58,12 +68,10 @@ pub async fn run(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
     match outcome {
         Ok(entries) => {
             let results =
-                || Vec::from_iter(entries.iter().map(|entry| json!({ "KV": EntryJson::from(entry) })));
+                || entries.iter().map(|entry| BTreeMap::from([("KV", EntryJson::from(entry))])).collect();
+            let document = || OutcomeJson { results: Some(results()), errors: None };
             // The transaction has been applied, so only its response may be retried, and a 429 would mislead.
-            let response = retry_transient(|| {
-                encode(call, &entries, || json!({ "Results": results(), "Errors": null }))
-            })
-            .await;
+            let response = retry_transient(|| encode(call, &entries, document)).await;
             let unsent = |_| {
                 Failure::internal("the transaction succeeded, but its results do not fit in client_memory_mb")
             };
@@ -72,7 +80,7 @@ pub async fn run(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
         Err(conflicts) => {
             let error = |(index, conflict): (usize, Conflict)| json!({ "OpIndex": index, "What": describe(&operations[index], conflict) });
             let errors = Vec::from_iter(conflicts.into_iter().map(error));
-            Ok((StatusCode::CONFLICT, headers, Json(json!({ "Results": null, "Errors": errors })))
+            Ok((StatusCode::CONFLICT, headers, Json(OutcomeJson { results: None, errors: Some(errors) }))
                 .into_response())
         }
     }
