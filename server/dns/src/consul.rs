@@ -5,17 +5,18 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::rdata::{CNAME, SRV};
+use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{RData, RecordType};
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::to_label;
-use quorate_core::registry::{Health, ParsedEntry, ServiceName};
+use quorate_core::registry::{Alias, CatalogEntry, Health, ParsedEntry, Service, ServiceName};
 
 use crate::message::Response;
 use crate::names::{NAME_SERVER, QueryName};
-use crate::zone::{Lookup, name};
+use crate::zone::{Lookup, alias_of, ip, name};
 
 pub(super) const DOMAIN: &str = "consul";
 
@@ -23,33 +24,81 @@ pub(super) const DOMAIN: &str = "consul";
 pub(super) fn read(labels: &[String], datacenter: &str) -> Option<QueryName> {
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let labels = labels.strip_suffix(&[DOMAIN])?;
-    let service = |service: &str, tag: &str| match ServiceName::new(NAMESPACE, &to_label(service)) {
-        Ok(service) => QueryName::ConsulService { service, tag: tag.into() },
-        Err(_) => QueryName::Nonexistent,
-    };
+    let service =
+        |service: &str, tag: &str, may_be_alias| match ServiceName::new(NAMESPACE, &to_label(service)) {
+            Ok(service) => QueryName::ConsulService { service, tag: tag.into(), may_be_alias },
+            Err(_) => QueryName::Nonexistent,
+        };
     let is_srv = |name: &str, tag: &str| name.starts_with('_') && tag.starts_with('_');
     Some(match *labels.strip_suffix(&[datacenter]).unwrap_or(labels) {
         [] if labels.is_empty() => QueryName::Domain,
         [NAME_SERVER] => QueryName::NameServer,
-        [] | ["service" | "node" | "addr"] => QueryName::EmptyNonTerminal,
+        ["service"] => QueryName::ConsulServices,
+        [] | ["node" | "addr"] => QueryName::EmptyNonTerminal,
         [tag] | [tag, "service"] if tag.starts_with('_') => QueryName::EmptyNonTerminal,
         [name, tag] | [name, tag, "service"] if is_srv(name, tag) => {
-            service(&name[1..], if tag == "_tcp" { "" } else { &tag[1..] })
+            service(&name[1..], if tag == "_tcp" { "" } else { &tag[1..] }, false)
         }
-        [ref tag @ .., name, "service"] => service(name, &tag.join(".")),
+        [ref tag @ .., name, "service"] => service(name, &tag.join("."), true),
         [hex, "addr"] => match (hex.len(), u128::from_str_radix(hex, 16)) {
             (8, Ok(bits)) => QueryName::Address(Ipv4Addr::from_bits(bits as u32).into()),
             (32, Ok(bits)) => QueryName::Address(Ipv6Addr::from_bits(bits).into()),
             _ => QueryName::Nonexistent,
         },
-        // A node's name is its address.
-        [ref node @ .., "node"] => node.join(".").parse().map_or(QueryName::Nonexistent, QueryName::Address),
+        // The name of a host that has registered through the agent's endpoints is its address.
+        [ref node @ .., "node"] => {
+            let node = node.join(".");
+            node.parse().map_or(QueryName::ConsulNode(node), QueryName::Address)
+        }
         _ => QueryName::Nonexistent,
     })
 }
 
 impl Lookup<'_> {
-    pub(super) fn consul_service(&self, service: &ServiceName, tag: &str) -> Option<Response> {
+    /// Answers for `service.consul`.
+    ///
+    /// Consul's names force a CNAME and SRV records onto one name if a service has only host names. A resolver that
+    /// minimises its questions (RFC 9156) asks for that name's address first, follows the CNAME, and never finds the SRV
+    /// records. After NXDOMAIN, which Consul always gives here, it sends the whole question instead.
+    pub(super) fn consul_services(&self) -> Response {
+        let has_host_name = |service: &Arc<Service>| {
+            let entries = service.entries().iter().filter(|entry| ip(&entry.instance).is_none());
+            !self.visible(service, entries).is_empty()
+        };
+        match self.directory.services_in(NAMESPACE).iter().any(has_host_name) {
+            true => ResponseCode::NXDomain.into(),
+            false => Response::default(),
+        }
+    }
+
+    pub(super) fn consul_node(&self, node: &str) -> Option<Response> {
+        let found = self.directory.find_by_alias(node, node).into_iter().find(|(service, entry)| {
+            service.namespace() == NAMESPACE
+                && entry.alias().is_some_and(Alias::is_node)
+                && !self.directory.visible(service, [entry], &self.identities).is_empty()
+        });
+        let Some((_, entry)) = found else {
+            // A node's name may have several labels, and resolvers ask for the shorter names first.
+            let suffix = format!(".{node}");
+            let nodes = self.directory.service(&ServiceName::new(NAMESPACE, CatalogEntry::NODES).ok()?);
+            let is_below = |entry: &&ParsedEntry| {
+                entry.alias().is_some_and(|alias| alias.node.to_ascii_lowercase().ends_with(&suffix))
+            };
+            let is_empty = self.visible(&nodes, nodes.parsed_entries().filter(is_below)).is_empty();
+            return Some(if is_empty { ResponseCode::NXDomain.into() } else { Response::default() });
+        };
+        match ip(&entry.instance) {
+            Some(address) => Some(self.answer([address.into()])),
+            None => alias_of(&host_name(&entry)),
+        }
+    }
+
+    pub(super) fn consul_service(
+        &self,
+        service: &ServiceName,
+        tag: &str,
+        may_be_alias: bool,
+    ) -> Option<Response> {
         let service = self.directory.service(service);
         let usable = service
             .parsed_entries()
@@ -63,9 +112,8 @@ impl Lookup<'_> {
         }
         let addresses: BTreeSet<IpAddr> =
             instances.iter().filter_map(|entry| entry.instance.address.parse().ok()).collect();
-        if addresses.is_empty() {
-            let alias = name(host_name(self.sample(instances).first()?).split_terminator('.'))?;
-            return Some(Response { answers: vec![RData::CNAME(CNAME(alias))], ..Response::default() });
+        if addresses.is_empty() && may_be_alias {
+            return alias_of(&host_name(self.sample(instances).first()?));
         }
         Some(self.answer(self.sample(addresses.into_iter().map(RData::from).filter(|data| self.wants(data)))))
     }

@@ -29,7 +29,13 @@ pub enum QueryName {
         service: ServiceName,
         /// The tag that the instances must have, unless it is empty.
         tag: String,
+        /// False for a name that exists for its SRV records, which a CNAME would hide.
+        may_be_alias: bool,
     },
+    /// `service.consul`, below which those names are.
+    ConsulServices,
+    /// A node of Consul's catalog.
+    ConsulNode(String),
     /// A name in Consul's domain that encodes its own address.
     Address(IpAddr),
     /// A name under `in-addr.arpa` or `ip6.arpa` that encodes an IP address or a prefix of one.

@@ -58,14 +58,21 @@ impl Lookup<'_> {
             QueryName::NameServer => Some(self.answer([self.server.into()])),
             QueryName::EmptyNonTerminal => Some(Response::default()),
             QueryName::Service(query) => self.service(query),
-            QueryName::ConsulService { service, tag } => self.consul_service(service, tag),
+            QueryName::ConsulServices => Some(self.consul_services()),
+            QueryName::ConsulService { service, tag, may_be_alias } => {
+                self.consul_service(service, tag, *may_be_alias)
+            }
+            QueryName::ConsulNode(node) => self.consul_node(node),
             QueryName::Address(address) => Some(self.answer([(*address).into()])),
             QueryName::Reverse(reverse) => self.reverse(reverse),
             QueryName::Nonexistent => Some(ResponseCode::NXDomain.into()),
         };
         // `None` means that a record would contain a name that exceeds the 255 bytes that DNS allows.
         let mut response = found.unwrap_or_else(|| ResponseCode::ServFail.into());
-        response.ttl = self.settings.ttl;
+        // dnsmasq takes a CNAME without its target's address to mean that the target has none, and keeps that for the
+        // CNAME's TTL. Other resolvers would answer SRV queries from a cached CNAME.
+        let is_alias = matches!(response.answers[..], [RData::CNAME(_)]);
+        response.ttl = if is_alias { 0 } else { self.settings.ttl };
         if response.answers.is_empty()
             && matches!(response.code, ResponseCode::NoError | ResponseCode::NXDomain)
         {
@@ -160,34 +167,29 @@ impl Lookup<'_> {
                 _ => Some(Response::default()),
             };
         }
-        let is_alias = |(_, instances): &Pool<'_>| instances.iter().all(|instance| ip(instance).is_none());
-        let is_requested = |address: &IpAddr| self.wants(&RData::from(*address));
-        let wants_address = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
-        if wants_address || pools.iter().all(is_alias) {
+        let all = || pools.iter().flat_map(|(_, instances)| instances.iter().copied());
+        if all().next().is_some() && all().all(|instance| ip(instance).is_none()) {
+            let pool =
+                self.draw(pools.iter().filter(|pool| !pool.1.is_empty()).map(|pool| (pool.0, pool)))?;
+            let host = self.draw(pool.1.iter().map(|instance| (instance.weight, &instance.address)))?;
+            return alias_of(host);
+        }
+        if matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY) {
+            let is_requested = |address: &IpAddr| self.wants(&RData::from(*address));
             // These records have no weights, so each response holds one pool, drawn by weight.
             let has_records = |pool: &&Pool<'_>| {
-                is_alias(pool)
-                    || pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_requested(&address))
+                pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_requested(&address))
             };
             let Some(pool) = self.draw(pools.iter().filter(has_records).map(|pool| (pool.0, pool))) else {
                 return Some(Response::default());
             };
-            if is_alias(pool) {
-                let host = self.draw(pool.1.iter().map(|instance| (instance.weight, &instance.address)))?;
-                let alias = RData::CNAME(CNAME(name(host.split('.'))?));
-                return Some(Response { answers: vec![alias], ..Response::default() });
-            }
             let addresses: BTreeSet<IpAddr> =
                 pool.1.iter().filter_map(|instance| ip(instance)).filter(is_requested).collect();
             return Some(self.answer(self.sample(addresses).into_iter().map(RData::from)));
         }
         match kind {
             RecordType::SRV => self.srv(&query.service, "", pools),
-            RecordType::TXT => {
-                let instances =
-                    self.sample(pools.iter().flat_map(|(_, instances)| instances.iter().copied()));
-                Some(self.answer(instances.into_iter().filter_map(txt)))
-            }
+            RecordType::TXT => Some(self.answer(self.sample(all()).into_iter().filter_map(txt))),
             _ => Some(Response::default()),
         }
     }
@@ -308,13 +310,19 @@ impl Lookup<'_> {
     }
 }
 
+/// Builds the response for a name that stands for `host`.
+pub(super) fn alias_of(host: &str) -> Option<Response> {
+    let alias = RData::CNAME(CNAME(name(host.split_terminator('.'))?));
+    Some(Response { answers: vec![alias], ..Response::default() })
+}
+
 /// Builds an absolute name. Returns `None` if it is too long.
 pub(super) fn name<'a>(labels: impl Iterator<Item = &'a str>) -> Option<Name> {
     Name::from_labels(labels.map(str::as_bytes)).ok()
 }
 
 /// Returns the instance's IP address, or `None` if it has a host name.
-fn ip(instance: &Instance) -> Option<IpAddr> {
+pub(super) fn ip(instance: &Instance) -> Option<IpAddr> {
     instance.address.parse().ok()
 }
 
