@@ -146,8 +146,9 @@ def test_pruning_keeps_the_intact_snapshot_before_a_truncated_one(member: Cluste
         member.cli("put", "/value", value)
         member.cli.run(*JOB, work, "--new-snapshot")
     # The time in a file's name decides whether it has expired.
-    snapshots = sorted(work.glob("*.qsnap"))
-    first, second = (file.rename(f"{str(file).rpartition('-')[0]}-1.qsnap") for file in snapshots)
+    for file in list(work.glob("*.q*")):
+        file.rename(f"{str(file).rpartition('-')[0]}-1{file.suffix}")
+    first, second = sorted(work.glob("*.qsnap"))
     os.truncate(second, second.stat().st_size // 2)
     assert "damaged" in member.cli.attempt(*JOB, work, "--new-snapshot", "--keep=1d").stderr
     assert first.exists()
