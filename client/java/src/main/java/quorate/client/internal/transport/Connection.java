@@ -255,6 +255,11 @@ public final class Connection {
     }
     timer.cancel(false);
     long next = Math.min(failover.probeAt(), isUnresponsive ? Failover.NEVER : failover.unresponsiveAt());
+    // Without a stream, nothing else reads a renewed credential before the next probe.
+    if (failover.hasEnded() && login != null) {
+      login.refresh(() -> {});
+      next = Math.min(next, now + Failover.RESPONSE_DELAY_MAX);
+    }
     if (next != Failover.NEVER) {
       timer = loop.schedule(Duration.ofNanos(next - now), this::advance);
     }
@@ -303,6 +308,9 @@ public final class Connection {
     failover.onProbeFailed(member, now(), error.kind() == Kind.AUTH_FAILED);
     if (state != ConnectionState.CLOSED && (failover.hasEnded() || !worked.isDone())) {
       record(error);
+      if (failover.hasEnded()) {
+        owner.onLost(fault);
+      }
     }
     advance();
   }
