@@ -70,6 +70,10 @@ func (f *failover) onSent(now time.Time) {
 // onProgress records that the stream has delivered a response, or that a large frame is in transit.
 func (f *failover) onProgress(now time.Time) { f.progressAt = now }
 
+// onOpening records that a member has received the request for a new session. A move would leave that session behind,
+// and no lock is at stake, so the member gets the longest time.
+func (f *failover) onOpening() { f.moves = doublingsMax }
+
 // onAcknowledged records that the current member works, which ends the search for another.
 func (f *failover) onAcknowledged(now time.Time) {
 	f.owedSince = time.Time{}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/grpc/connectivity"
+
 	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/transport"
 	pb "quorate.invalid/quorate/quoratepb"
@@ -93,6 +95,9 @@ func (d *Driver) probe(member int, mayWait bool) {
 	}
 	// Any other error, such as ErrLost for a session without nodes, comes from a member that works.
 	if err == nil || !mustLeave(failure.From(err)) {
+		if d.machine.identity == nil && d.stay.channel.GetState() == connectivity.Ready {
+			d.failover.onOpening()
+		}
 		hadEnded := d.failover.hasEnded
 		if d.failover.onProbeSucceeded(member, time.Now()) {
 			if !hadEnded {

@@ -202,6 +202,8 @@ func (r *failoverTracer) step(words []string) string {
 		r.onSent(r.now)
 	case "acknowledged":
 		r.onAcknowledged(r.now)
+	case "opening":
+		r.onOpening()
 	case "progress":
 		r.onProgress(r.now)
 	case "ended":

@@ -110,6 +110,7 @@ public final class Session implements Connection.Owner {
     return operation;
   }
 
+  @Override
   public Optional<Lease> lease() {
     return state.lease();
   }

@@ -2,6 +2,7 @@ package quorate.client.internal.transport;
 
 import com.google.protobuf.ByteString;
 import io.grpc.CallOptions;
+import io.grpc.ConnectivityState;
 import io.grpc.Deadline;
 import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
@@ -52,6 +53,8 @@ public final class Connection {
     void onOpened();
 
     void onLost(QuorateException reason);
+
+    Optional<Lease> lease();
 
     /** Returns the lease that a probe should renew. */
     Optional<Lease> renewableLease();
@@ -293,6 +296,9 @@ public final class Connection {
 
   private void onProbeSucceeded(int member, ManagedChannel probed) {
     openProbes--;
+    if (channel != null && owner.lease().isEmpty() && channel.getState(false) == ConnectivityState.READY) {
+      failover.onOpening();
+    }
     if (state != ConnectionState.CLOSED && failover.onProbeSucceeded(member, now())) {
       if (channel != null) {
         record(new QuorateException(Kind.UNAVAILABLE, "the member has stopped responding"));

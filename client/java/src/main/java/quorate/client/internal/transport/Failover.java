@@ -93,6 +93,14 @@ public final class Failover {
     progressAt = now;
   }
 
+  /**
+   * Records that a member has received the request for a new session. A move would leave that session behind, and no
+   * lock is at stake, so the member gets the longest time.
+   */
+  void onOpening() {
+    moves = DOUBLINGS_MAX;
+  }
+
   /** Records that the current member works, which ends the search for another. */
   void onAcknowledged(long now) {
     owedSince = NEVER;

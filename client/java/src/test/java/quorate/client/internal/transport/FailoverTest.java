@@ -60,6 +60,7 @@ class FailoverTest {
         case "at" -> now = number * MILLI;
         case "sent" -> failover.onSent(now);
         case "acknowledged" -> failover.onAcknowledged(now);
+        case "opening" -> failover.onOpening();
         case "progress" -> failover.onProgress(now);
         case "ended" -> failover.onEnded(now, false);
         case "failed", "rejected" -> failover.onProbeFailed(number, now, words[0].equals("rejected"));
