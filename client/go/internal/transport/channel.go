@@ -17,6 +17,8 @@ type Channel struct {
 	Endpoint string
 	// received counts the bytes that have arrived on the socket.
 	received atomic.Int64
+	// inUse ends when the client moves away from this channel. It is nil until the first move here.
+	inUse atomic.Pointer[context.Context]
 }
 
 // Received returns the number of bytes that have arrived, including those of incomplete messages.
@@ -25,6 +27,16 @@ func (c *Channel) Received() int64 { return c.received.Load() }
 // NoteMessage records a sign of life. It is the only one if the application's dial options have replaced the transport
 // credentials, which count the bytes.
 func (c *Channel) NoteMessage() { c.received.Add(1) }
+
+// bind returns the context for a call that ends with a move, and the function to call when it is over.
+func (c *Channel) bind(ctx context.Context) (context.Context, func(error)) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(*c.inUse.Load(), cancel)
+	return ctx, func(error) {
+		stop()
+		cancel()
+	}
+}
 
 // describe adds the endpoint to an error.
 func (c *Channel) describe(err error) error {

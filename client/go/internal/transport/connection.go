@@ -49,8 +49,8 @@ type State struct {
 	Err       error
 }
 
-// Connection has at most one channel to each member. Calls use that of the member which the session has chosen. Closing
-// a channel fails its calls and streams, which then retry on the next one.
+// Connection has at most one channel to each member. Calls use that of the member which the session has chosen. A move
+// fails the calls and streams, which then retry on the next channel.
 type Connection struct {
 	dialer *memberDialer
 	login  *login
@@ -70,6 +70,8 @@ type Connection struct {
 
 	mu       sync.Mutex
 	channels map[int]*Channel
+	// endCalls ends the calls on the latest current channel.
+	endCalls context.CancelFunc
 	state    State
 	// failures counts the calls of NoteFailure.
 	failures int
@@ -118,6 +120,8 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, reply a
 	if err != nil {
 		return err
 	}
+	ctx, end := current.bind(ctx)
+	defer end(nil)
 	delay := c.delayMax
 	// A long poll is not late while the member may still hold it.
 	if waiting, ok := request.(interface{ GetWaitMs() uint32 }); ok {
@@ -141,7 +145,12 @@ func (c *Connection) NewStream(
 	if err != nil {
 		return nil, err
 	}
-	return current.NewStream(ctx, stream, method, options...)
+	ctx, end := current.bind(ctx)
+	opened, err := current.NewStream(ctx, stream, method, append([]grpc.CallOption{grpc.OnFinish(end)}, options...)...)
+	if err != nil {
+		end(err)
+	}
+	return opened, err
 }
 
 // await returns the current channel. Without one, it waits for the outcome of the next attempt to find a member.
@@ -228,13 +237,20 @@ func (c *Connection) Open(member int) *Channel {
 	return c.channels[member]
 }
 
-// Use makes a channel the one for all calls, and closes its predecessor.
+// Use makes a channel the one for all calls. Its predecessor becomes a spare, so that moving back costs no handshake.
 func (c *Connection) Use(next *Channel) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old := c.current.Swap(next); old != nil && old != next {
-		c.discard(old)
+	if c.current.Load() == next {
+		return
 	}
+	if c.endCalls != nil {
+		c.endCalls()
+	}
+	var inUse context.Context
+	inUse, c.endCalls = context.WithCancel(context.Background())
+	next.inUse.Store(&inUse)
+	c.current.Store(next)
 	c.changed.Notify()
 }
 

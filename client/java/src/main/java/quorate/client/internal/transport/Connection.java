@@ -6,6 +6,7 @@ import io.grpc.ConnectivityState;
 import io.grpc.Deadline;
 import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
@@ -72,13 +73,13 @@ public final class Connection {
   private final ReceivedBytes received = new ReceivedBytes();
   private final Failover failover;
   private final Set<CompletableFuture<Void>> pauses = new LinkedHashSet<>();
+  private final Set<Rpc<?, ?>> openCalls = new HashSet<>();
   private Owner owner;
   /** The channel for calls, or null while the client has no member. */
   private ManagedChannel channel;
   /** The latest such channel, which may still be open. */
   private ManagedChannel lastUsed;
   private Future<?> timer = CompletableFuture.completedFuture(null);
-  private int openCalls;
   private int openProbes;
   /** When the last probe began, or {@link Failover#NEVER} if there are no spare channels. */
   private long probedAt = Failover.NEVER;
@@ -159,15 +160,15 @@ public final class Connection {
     int limit = onMessage == null ? CALLS_MAX : STREAMS_MAX;
     if (channel == null) {
       rpc.giveUp(fault);
-    } else if (openCalls >= limit && !SESSION_METHODS.contains(method)) {
+    } else if (openCalls.size() >= limit && !SESSION_METHODS.contains(method)) {
       rpc.giveUp(new QuorateException(Kind.OVERLOADED, "the client has reached its limit of " + limit + " open calls"));
     } else {
       ManagedChannel used = channel;
-      openCalls++;
+      openCalls.add(rpc);
       var options = received.callOptions().withCallCredentials(login).withDeadline(deadline);
       rpc.start(used, method, options, request, onMessage);
-      rpc.then(response -> openCalls--, error -> {
-        openCalls--;
+      rpc.then(response -> openCalls.remove(rpc), error -> {
+        openCalls.remove(rpc);
         // Another member may accept the credential, for example if this one lacks the issuer's new key.
         if (channel == used && (Errors.isTransportFailure(error) || error.kind() == Kind.AUTH_FAILED)) {
           leave(error);
@@ -327,8 +328,10 @@ public final class Connection {
   }
 
   private void use(ManagedChannel next) {
-    if (lastUsed != null && lastUsed != next) {
-      dialer.discard(lastUsed);
+    // The old channel becomes a spare, so that moving back costs no handshake.
+    if (lastUsed != next && !openCalls.isEmpty()) {
+      var moved = Status.UNAVAILABLE.withDescription("the client has moved to another member");
+      List.copyOf(openCalls).forEach(call -> call.giveUp(Errors.from(moved.asRuntimeException())));
     }
     channel = next;
     lastUsed = next;
