@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 from runner import publish, training
-from runner.checks import aged, fleet, growth, soak
+from runner.checks import aged, fleet, growth, overload, soak
 from runner.measurements import throughput
 from runner.programs import WORK
 from runner.run import BenchmarkError, Run
@@ -79,6 +79,13 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument("--clients", type=positive, default=1000, help="clients that share them (default: 1000)")
     command.add_argument("--observers", type=positive, default=0, help="observers, which then serve all clients")
     command.add_argument("--output", type=Path, default=WORK / "fleet.json", help="where to save the results")
+
+    command = add("overload", overload.check, "fail if a fault costs sessions while the members have little CPU time")
+    command.add_argument("--clients", type=positive, default=1000, help="clients with a session each (default: 1000)")
+    command.add_argument("--fault", action="append", choices=overload.FAULTS, help="only this fault")
+    command.add_argument("--cores", type=float, help="each member's limit. Default: ten times the cost at rest")
+    command.add_argument("--peers", action="store_true", help="also measure ZooKeeper and etcd")
+    command.add_argument("--output", type=Path, default=WORK / "overload.json", help="where to save the results")
     return main
 
 

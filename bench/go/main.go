@@ -26,6 +26,7 @@ type program struct {
 	store      store
 	deploy     *deploy
 	fleet      *fleet
+	holders    []holder
 	users      []*user
 	registrars []registrar
 	// registered counts the instances of the registrars.
@@ -48,6 +49,11 @@ var commands = map[string]func(*program, context.Context, arguments) (figures, e
 	"note-sessions": (*program).noteSessions,
 	"outlast":       (*program).outlastSessions,
 	"count-kept":    (*program).countKept,
+
+	// Many sessions during a fault, in holders.go.
+	"holders":       (*program).startHolders,
+	"await-holders": (*program).awaitHolders,
+	"count-holders": (*program).countHolders,
 
 	// Each kind of request, in age.go, aged.go and soak.go.
 	"age":           (*program).age,
