@@ -3,12 +3,17 @@
 //! An external service is a persistent instance. Its node is one too, of the service [`CatalogEntry::NODES`], so that
 //! it has the registry's rights, budgets and blocking queries. Each instance has a copy of what is known of its node,
 //! so that a query about one service reads no other.
+//!
+//! Each write is conditional on what the request has read. After a conflict, the whole request is repeated.
 
+use axum::http::StatusCode;
+use quorate_core::access::acl::Permissions;
 use quorate_core::access::roles::Role;
+use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Alias, CatalogEntry, Instance, ParsedEntry, ServiceName};
 use quorate_discovery::directory::Found;
-use quorate_discovery::registrar::Inheritance;
+use quorate_discovery::registrar::{Inheritance, Lifetime};
 use serde_json::Value;
 
 use crate::catalog_checks::{self, Checks};
@@ -35,7 +40,8 @@ pub async fn register(call: &Call<'_>, mut fields: Fields) -> Result<(), Failure
     fields.text("ID")?;
     fields.finish_unless_empty()?;
 
-    let stored = find_node(call, &name).await?;
+    let version = current_version(call).await?;
+    let stored = find_node(call, &name)?;
     let node = match &stored {
         Some(stored) if skips_update => stored.clone(),
         _ if address.is_empty() => {
@@ -46,6 +52,7 @@ pub async fn register(call: &Call<'_>, mut fields: Fields) -> Result<(), Failure
             External { host: Node { name: stored.host.name.clone(), address }, catalog }
         }
         None => {
+            check_may_change_instances(call, &name)?;
             let team = call.access.team_of(&call.identities).map(ToString::to_string).unwrap_or_default();
             External { host: Node { name, address }, catalog: CatalogEntry { team, ..described } }
         }
@@ -53,13 +60,34 @@ pub async fn register(call: &Call<'_>, mut fields: Fields) -> Result<(), Failure
     let changed = plan_instances(call, &node, service, checks)?;
     if stored.as_ref() != Some(&node) {
         let (instance, alias) = node.instance(call)?;
-        store(call, &alias, instance, Inheritance::Mode).await?;
+        write(call, instance, &alias, version).await?;
     }
-    let written = write_instances(call, &node, changed).await;
-    if written.is_err() && stored.is_none() {
+    let written = write_instances(call, &node, changed, version).await;
+    if written.as_ref().is_err_and(|failure| !failure.is_transient()) && stored.is_none() {
         remove_node(call, &node.host.name).await?;
     }
-    written
+    written?;
+    // A request that has changed the node meanwhile may have missed these instances.
+    current_version(call).await?;
+    match find_node(call, &node.host.name)? {
+        Some(latest) if latest != node => {
+            Err(Failure::new(StatusCode::CONFLICT, "another client has changed the node meanwhile")
+                .retrying_conflicts())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns a version of the registry that has every acknowledged write.
+async fn current_version(call: &Call<'_>) -> Result<Zxid, Failure> {
+    call.directory().wait_fresh(Consistency::Linearizable).await?;
+    Ok(call.directory().registry_version())
+}
+
+/// Registers an instance, unless it has changed since `version`.
+async fn write(call: &Call<'_>, instance: Instance, alias: &Alias, version: Zxid) -> Result<(), Failure> {
+    let stored = store(call, alias, instance, Inheritance::Mode, Lifetime::PersistentAsOf(version)).await;
+    stored.map_err(Failure::retrying_conflicts)
 }
 
 /// Handles `catalog/deregister`. As in Consul, it is no error if there is nothing to remove.
@@ -68,13 +96,15 @@ pub async fn deregister(call: &Call<'_>, mut fields: Fields) -> Result<(), Failu
     let (service_id, check_id) = (fields.text("ServiceID")?, fields.text("CheckID")?);
     fields.text("Address")?;
     fields.finish_unless_empty()?;
+    let version = current_version(call).await?;
     // This rejects another team's node.
-    find_node(call, &name).await?;
+    find_node(call, &name)?;
     let directory = call.directory();
     if !service_id.is_empty() {
         return remove_all(call, directory.find_by_alias(&name, &service_id)).await;
     }
     if check_id.is_empty() {
+        check_may_change_instances(call, &name)?;
         remove_all(call, directory.instances_of_node(&name)).await?;
         return remove_node(call, &name).await;
     }
@@ -82,7 +112,7 @@ pub async fn deregister(call: &Call<'_>, mut fields: Fields) -> Result<(), Failu
         let mut checks = Checks::of(&entry);
         if let Some(alias) = entry.alias().filter(|_| checks.remove(&check_id)) {
             let (instance, alias) = checks.apply(entry.instance.clone(), alias.clone())?;
-            store(call, &alias, instance, Inheritance::Mode).await?;
+            write(call, instance, &alias, version).await?;
         }
     }
     Ok(())
@@ -142,8 +172,7 @@ fn node_entry(call: &Call<'_>, name: &str) -> Option<Found> {
 }
 
 /// Returns the node, if it is registered. Fails if the caller may not read it, or if it is another team's.
-async fn find_node(call: &Call<'_>, name: &str) -> Result<Option<External>, Failure> {
-    call.directory().wait_fresh(Consistency::Linearizable).await?;
+fn find_node(call: &Call<'_>, name: &str) -> Result<Option<External>, Failure> {
     let Some((service, entry)) = node_entry(call, name) else { return Ok(None) };
     call.check_visible(&service, &entry)?;
     let Some(Alias { node, node_address, catalog: Some(catalog), .. }) = entry.alias().cloned() else {
@@ -158,6 +187,17 @@ async fn find_node(call: &Call<'_>, name: &str) -> Result<Option<External>, Fail
     }
     let host = Node { name: node, address: node_address };
     Ok(Some(External { host, catalog: CatalogEntry { is_node: false, ..*catalog } }))
+}
+
+/// Fails unless the caller may change every instance on a node. A host's own registrations may be of several teams.
+fn check_may_change_instances(call: &Call<'_>, node: &str) -> Result<(), Failure> {
+    for (service, entry) in in_namespace(call, call.directory().instances_of_node(node)) {
+        let path = entry.path(&service);
+        call.coordinator()
+            .view()
+            .with_state(|state| state.authorize_path(&path, Permissions::WRITE, &call.identities))?;
+    }
+    Ok(())
 }
 
 /// Returns the instances that a registration defines, or whose checks it changes.
@@ -238,7 +278,9 @@ async fn write_instances(
     call: &Call<'_>,
     node: &External,
     mut changed: Vec<(Instance, Alias)>,
+    version: Zxid,
 ) -> Result<(), Failure> {
+    call.directory().wait_fresh(Consistency::Linearizable).await?;
     for (instance, alias) in &mut changed {
         node.describe_in(instance, alias);
     }
@@ -251,7 +293,7 @@ async fn write_instances(
         }
     }
     for (instance, alias) in changed {
-        store(call, &alias, instance, Inheritance::Mode).await?;
+        write(call, instance, &alias, version).await?;
     }
     Ok(())
 }

@@ -65,6 +65,16 @@ impl Failure {
         if self.status == StatusCode::SERVICE_UNAVAILABLE { Failure::internal(self.message) } else { self }
     }
 
+    /// Makes [`retry_transient`] repeat a request that has met a concurrent change.
+    pub fn retrying_conflicts(self) -> Failure {
+        Failure { is_transient: self.is_transient || self.status == StatusCode::CONFLICT, ..self }
+    }
+
+    /// Returns whether [`retry_transient`] repeats the request.
+    pub fn is_transient(&self) -> bool {
+        self.is_transient
+    }
+
     /// Keeps [`retry_transient`] from repeating the request.
     pub fn without_retries(self) -> Failure {
         Failure { is_transient: false, ..self }

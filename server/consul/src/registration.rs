@@ -25,7 +25,7 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
         Some(true) => Inheritance::Mode,
         _ => Inheritance::ModeAndChecks,
     };
-    store(call, &alias, instance, inheritance).await
+    store(call, &alias, instance, inheritance, Lifetime::Persistent).await
 }
 
 /// Registers an instance, whose alias is `alias`.
@@ -34,6 +34,7 @@ pub async fn store(
     alias: &Alias,
     instance: Instance,
     inheritance: Inheritance,
+    lifetime: Lifetime,
 ) -> Result<(), Failure> {
     let discovery = call.discovery();
     let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
@@ -52,10 +53,9 @@ pub async fn store(
         }
     }
     create_shared_parents(call, &service).await?;
-    let (lifetime, identities) = (Lifetime::Persistent, call.identities.clone());
     let registered = discovery
         .registrar()
-        .register(&service, instance, inheritance, lifetime, None, identities)
+        .register(&service, instance, inheritance, lifetime, None, call.identities.clone())
         .await
         .map_err(|error| call.explain(error, &service, "cdrw"))?;
     // An id belongs to one service, so it leaves the services in which it was registered earlier.

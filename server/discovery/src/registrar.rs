@@ -34,6 +34,9 @@ const COUNTED_MAX: usize = 65_536;
 pub enum Lifetime {
     /// The instance stays registered until it is explicitly removed.
     Persistent,
+    /// Like [`Lifetime::Persistent`], for an instance that was derived from the registry at this version. The
+    /// registration fails with `BadVersion` if the existing one is newer.
+    PersistentAsOf(Zxid),
     /// The instance is tied to a new, dedicated session.
     Leased {
         /// The session timeout in milliseconds, clamped to the allowed range.
@@ -130,7 +133,7 @@ impl Registrar {
         registration::validate(&instance)?;
         let last_seen = match lifetime {
             Lifetime::Leased { adjustments, .. } | Lifetime::Claimed { adjustments, .. } => adjustments,
-            Lifetime::Persistent | Lifetime::Shared { .. } => None,
+            Lifetime::Persistent | Lifetime::PersistentAsOf(_) | Lifetime::Shared { .. } => None,
         };
         if let Some(adjustments) = last_seen {
             adjustments.validate(&instance)?;
@@ -163,7 +166,7 @@ impl Registrar {
         let mut guard = None;
         let _permit;
         let mut lease = match lifetime {
-            Lifetime::Persistent | Lifetime::Claimed { .. } => None,
+            Lifetime::Persistent | Lifetime::PersistentAsOf(_) | Lifetime::Claimed { .. } => None,
             Lifetime::Shared { session, password } => {
                 let connection;
                 (_permit, connection) =
@@ -197,8 +200,9 @@ impl Registrar {
             (_, None) => (None, None),
         };
         let register = Register { service, instance: &instance, session, inheritance, recreates_own: false };
-        let zxid =
-            self.register_with(register, marker, lease.as_mut(), request.as_ref(), &identities).await?;
+        let zxid = self
+            .register_with(register, lifetime, marker, lease.as_mut(), request.as_ref(), &identities)
+            .await?;
         if let Some(guard) = guard {
             guard.disarm();
         }
@@ -222,7 +226,7 @@ impl Registrar {
         match lifetime {
             // Consul's clients register often. If this member lags and the instance does exist, the create fails and
             // is retried as a change. Only a maintenance node that this member has may be out of date.
-            Lifetime::Persistent => {
+            Lifetime::Persistent | Lifetime::PersistentAsOf(_) => {
                 instance.alias().is_none()
                     || self.writer.directory.maintenance_marker(service, &instance.id).is_some()
             }
@@ -263,6 +267,7 @@ impl Registrar {
     async fn register_with(
         &self,
         request: Register<'_>,
+        lifetime: Lifetime,
         marker: Option<String>,
         lease: Option<&mut Connection>,
         request_id: Option<&RequestId>,
@@ -280,6 +285,14 @@ impl Registrar {
         let lease = lease.filter(|_| !is_deduplicated);
         let plan = || {
             let existing = directory.service(service).entry(&instance.id).cloned();
+            if let (Lifetime::PersistentAsOf(version), Some(existing)) = (lifetime, &existing)
+                && existing.changed > version
+            {
+                return Err(Error::new(
+                    ErrorKind::BadVersion,
+                    "another client has changed the instance meanwhile",
+                ));
+            }
             // An instance that updates itself through its lease does not end a drain. Only `SetMode` does.
             let is_update = existing.as_deref().is_some_and(is_own);
             // Another claim of the same session has this instance, and two claims must not share a node.

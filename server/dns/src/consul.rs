@@ -102,6 +102,7 @@ impl Lookup<'_> {
         let service = self.directory.service(service);
         let usable = service
             .parsed_entries()
+            .filter(|entry| !entry.alias().is_some_and(Alias::is_node))
             .filter(|entry| entry.instance.status().is_usable() && (tag.is_empty() || entry.has_tag(tag)));
         let instances = self.visible(&service, usable);
         if instances.is_empty() {

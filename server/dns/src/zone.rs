@@ -4,8 +4,8 @@
 //!   order. The client's availability zone is derived from its IP address.
 //! - A name that exists but has no records of the requested type gets NODATA (RFC 2308). So does an empty
 //!   non-terminal (RFC 8020). NXDOMAIN would mean to resolvers that nothing exists at or below the name.
-//! - A name with a CNAME record has no other records (RFC 1034), and an SRV target is never an alias (RFC
-//!   2782).
+//! - A response with a CNAME record has no other records (RFC 1034), and is never cached. An SRV target is never an
+//!   alias (RFC 2782).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -167,29 +167,35 @@ impl Lookup<'_> {
                 _ => Some(Response::default()),
             };
         }
-        let all = || pools.iter().flat_map(|(_, instances)| instances.iter().copied());
-        if all().next().is_some() && all().all(|instance| ip(instance).is_none()) {
-            let pool =
-                self.draw(pools.iter().filter(|pool| !pool.1.is_empty()).map(|pool| (pool.0, pool)))?;
-            let host = self.draw(pool.1.iter().map(|instance| (instance.weight, &instance.address)))?;
-            return alias_of(host);
-        }
-        if matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY) {
-            let is_requested = |address: &IpAddr| self.wants(&RData::from(*address));
-            // These records have no weights, so each response holds one pool, drawn by weight.
+        let is_alias = |(_, instances): &Pool<'_>| instances.iter().all(|instance| ip(instance).is_none());
+        let is_requested = |address: &IpAddr| self.wants(&RData::from(*address));
+        let wants_address = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
+        if wants_address || pools.iter().all(is_alias) {
+            // These records have no weights, so each response holds one pool, drawn by weight. A pool of host names
+            // must get its share too. Its CNAME is never cached, and so hides no other pool's records.
             let has_records = |pool: &&Pool<'_>| {
-                pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_requested(&address))
+                is_alias(pool)
+                    || pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_requested(&address))
             };
             let Some(pool) = self.draw(pools.iter().filter(has_records).map(|pool| (pool.0, pool))) else {
                 return Some(Response::default());
             };
+            if is_alias(pool) {
+                return alias_of(
+                    self.draw(pool.1.iter().map(|instance| (instance.weight, &instance.address)))?,
+                );
+            }
             let addresses: BTreeSet<IpAddr> =
                 pool.1.iter().filter_map(|instance| ip(instance)).filter(is_requested).collect();
             return Some(self.answer(self.sample(addresses).into_iter().map(RData::from)));
         }
         match kind {
             RecordType::SRV => self.srv(&query.service, "", pools),
-            RecordType::TXT => Some(self.answer(self.sample(all()).into_iter().filter_map(txt))),
+            RecordType::TXT => {
+                let instances =
+                    self.sample(pools.iter().flat_map(|(_, instances)| instances.iter().copied()));
+                Some(self.answer(instances.into_iter().filter_map(txt)))
+            }
             _ => Some(Response::default()),
         }
     }

@@ -123,6 +123,20 @@ def test_a_backup_takes_a_new_snapshot_after_the_log_was_purged(stack: ExitStack
     assert restore_point(cli, location, late)["zxid"] == late
 
 
+def test_single_backups_of_an_idle_cluster_take_no_further_snapshot(stack: ExitStack, work: Path) -> None:
+    cluster = stack.enter_context(Cluster(1, "--checkpoint-seconds=1"))
+    cli, location = cluster.cli, work / "backup"
+    status = cluster_pb2_grpc.ClusterStub(open_channel(cluster, stack)).Status
+    cli("create", "/kept")
+    cli.run(*JOB, location)
+    (snapshot,) = location.glob("*.qsnap")
+    # The job's report causes a checkpoint, which purges the entry that the next job would compare.
+    eventually(lambda: status(cluster_pb2.StatusRequest()).purged_index >= int(snapshot.name.split("-")[1]))
+    cli.run(*JOB, location)
+    assert list(location.glob("*.qsnap")) == [snapshot]
+    cli.run("backup", "verify", "--from", location, "--name=main")
+
+
 def test_the_clusters_record_of_a_backup_reveals_the_loss_of_its_newest_files(member: Cluster, work: Path) -> None:
     cli, verify = member.cli, ("backup", "verify", "--from", work)
     for path in "/in-snapshot", "/in-log":

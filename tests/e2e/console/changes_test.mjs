@@ -153,6 +153,12 @@ const tests = {
     await open("tree/doomed");
     await page.getByRole("button", { name: "Delete" }).dblclick();
     await see("This deletes 2 nodes", dialog());
+    // The key was pressed elsewhere, and now repeats.
+    await page.getByRole("dialog").getByRole("heading").click();
+    await page.keyboard.down("Enter");
+    await dialog().getByRole("button", { name: "Delete" }).focus();
+    await page.keyboard.down("Enter");
+    await page.keyboard.up("Enter");
     for (const change of [`create /doomed/a/b`, "set /doomed/a new", "acl set /doomed/a world:anyone:cdra"]) {
       quorate(change);
       await rejected("Delete", "confirm again");

@@ -146,7 +146,9 @@ function form(dialog) {
   };
   // The second half of a double click must not confirm what the first has opened.
   const onclick = (/** @type {MouseEvent} */ event) => event.detail < 2;
-  return make("form", { class: "stack", novalidate: "", oninput, onsubmit },
+  // Nor must a key that is held down.
+  const onkeydown = (/** @type {KeyboardEvent} */ event) => !event.repeat || event.key !== "Enter" || event.target instanceof HTMLTextAreaElement;
+  return make("form", { class: "stack", novalidate: "", oninput, onsubmit, onkeydown },
     make("h2", { class: "user-text" }, title),
     shown === undefined ? !dialog.error && make("p", { class: "dim" }, "Loading…") : [dialog.body(isOutdated ? shown : (latest?.value ?? shown), draft)],
     dialog.isScan && shown?.seen && make("p", { class: "dim" }, `As of ${formatTime(dialog.time)}. If this changes before you confirm, you are asked again.`),

@@ -31,7 +31,9 @@ export function edit(name, load, save) {
       isJson(stored.text ?? "") && !isJson(edited(stored, draft)) && make("p", { class: "notice warn" }, "The current value is valid JSON, but the new value is not."),
       difference(stored.text, edited(stored, draft), ["Stored value", "Your draft"]),
     ],
-    submit: (stored, draft) => save(stored, edited(stored, draft)),
+    submit: (stored, draft) => (stored.text === null && draft.text === undefined
+      ? Promise.reject(new Error("The stored value is not text, and nothing was typed to replace it."))
+      : save(stored, edited(stored, draft))),
     isDone: (stored, draft) => stored.text === edited(stored, draft),
     done: () => `Saved ${name}.`,
   });

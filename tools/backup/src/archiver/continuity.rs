@@ -15,6 +15,8 @@ use crate::{Error, Result};
 pub struct Tail {
     /// The last log index.
     pub index: u64,
+    /// The time of that point, or 0 if it is unknown.
+    pub time_ms: i64,
     /// The last log entry that contains commands, if it is known.
     pub entry: Option<LastEntry>,
 }
@@ -30,6 +32,7 @@ impl Tail {
     /// Moves the end past `part`.
     pub fn advance(&mut self, part: &v1::LogPart) {
         self.index = self.index.max(part.through_index);
+        self.time_ms = part.mark.as_ref().map_or(0, |mark| mark.time_ms);
         if let Some(entry) = part.entries.last() {
             self.entry = Some(LastEntry::Received(entry.clone()));
         }

@@ -19,7 +19,7 @@ pub struct Survey {
     pub snapshot_age: Option<Duration>,
     /// Whether the keys have changed. Until the next snapshot, every restore needs an old key.
     pub has_old_keys: bool,
-    /// Whether the newest files follow a gap, and so cannot be restored.
+    /// Whether the newest files follow a gap or are damaged, and so cannot be restored.
     pub has_gap: bool,
 }
 
@@ -30,22 +30,23 @@ impl Survey {
         let snapshot = stored.iter().rfind(|file| file.object.is_snapshot());
         let segments = stored.iter().filter(|file| !file.object.is_snapshot());
         let segment = segments.max_by_key(|file| file.object.last());
-        let index = stored.iter().map(|file| file.object.last()).max().unwrap_or(0);
-        let entry = match segment {
+        let ends = stored.iter().map(|file| (file.object.last(), file.object.time_ms()));
+        let (index, time_ms) = ends.max().unwrap_or_default();
+        let (entry, damage) = match segment {
             Some(segment) => last_entry(store, segment).await?,
-            None => None,
+            None => (None, None),
         };
         // A job with other keys may have stored segments, and stopped before its snapshot.
         let later_segment = segment.filter(|_| snapshot.is_some_and(|file| file.object.last() < index));
         let has_old_keys = has_new_keys(store, snapshot, report).await?
             || has_new_keys(store, later_segment, report).await?;
-        let gap = gap_after_last_range(&stored);
+        let gap = gap_after_last_range(&stored).or(damage);
         if let Some(gap) = &gap {
             report.warn(&format!("{gap}; taking a new snapshot"));
         }
         let age = |file: &StoredObject| u64::try_from(now_ms - file.object.time_ms()).unwrap_or(0);
         Ok(Survey {
-            tail: Tail { index, entry },
+            tail: Tail { index, time_ms, entry },
             // A job that was killed right after a snapshot has not stored the log up to it.
             next: segment.or(snapshot).map(|file| file.object.last() + 1),
             snapshot_age: snapshot.map(age).map(Duration::from_millis),
@@ -56,12 +57,15 @@ impl Survey {
     }
 }
 
-async fn last_entry(store: &Store, segment: &StoredObject) -> Result<Option<LastEntry>> {
-    let hash = match store.check_label(segment).await? {
-        Some(label) => label.last_entry,
-        None => load_segment(store, &segment.object).await?.ok().and_then(|entries| entries.last_entry()),
-    };
-    Ok(hash.map(LastEntry::Stored))
+/// Returns the last entry of a segment, or else describes the segment's damage.
+async fn last_entry(store: &Store, segment: &StoredObject) -> Result<(Option<LastEntry>, Option<String>)> {
+    if let Some(label) = store.check_label(segment).await? {
+        return Ok((label.last_entry.map(LastEntry::Stored), None));
+    }
+    Ok(match load_segment(store, &segment.object).await? {
+        Ok(entries) => (entries.last_entry().map(LastEntry::Stored), None),
+        Err(damage) => (None, Some(damage.to_string())),
+    })
 }
 
 /// Returns whether the `newest` snapshot or segment has other keys than new files get, and then warns of that.

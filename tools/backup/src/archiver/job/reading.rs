@@ -39,6 +39,8 @@ pub struct Reading {
     pub tail: Tail,
     /// The last entry of `tail`, until the stream has delivered it again.
     expected: Option<EntryHash>,
+    /// Whether no entry can prove that the cluster has the history up to `tail`.
+    lacks_entry: bool,
     /// The index that the last stream could not deliver, because it was purged.
     refused: u64,
     /// Whether the last member has applied less than the backup holds.
@@ -161,6 +163,8 @@ impl Job {
         }
         reading.survey = Surveying::Done;
         reading.is_end_known = true;
+        // An entry from before the last snapshot proves nothing about that snapshot.
+        reading.lacks_entry = survey.tail.entry.is_none() || survey.next <= Some(survey.tail.index);
         reading.next = survey.next;
         reading.expected = survey.tail.hash();
         reading.tail = survey.tail;
@@ -183,6 +187,12 @@ impl Job {
         let purged = status.purged_index.max(std::mem::take(&mut self.reading.refused));
         self.reading.expected = self.reading.tail.hash();
         self.forget_entry_through(purged);
+        // A cluster that was rolled back lacks the report of the backup's end. Without that report either, only a
+        // snapshot makes sure that the cluster's log can be restored.
+        let is_reported = status.backups.iter().any(|backup| backup.time_ms == self.reading.tail.time_ms);
+        if std::mem::take(&mut self.reading.lacks_entry) && !is_reported {
+            self.require_snapshot(self.reading.tail.index);
+        }
         if self.reading.expected.is_none() && !self.reading.is_checked {
             let times = &self.reading.unproven_times;
             // Each report carries the time in the name of a file.
@@ -273,12 +283,11 @@ impl Job {
         Ok(())
     }
 
-    /// Gives up the comparison if the member has `purged` the entry. The cluster may then have been rolled back
-    /// unnoticed, and only a snapshot makes sure that its log can be restored.
+    /// Gives up the comparison if the member has `purged` the entry.
     fn forget_entry_through(&mut self, purged: u64) {
         if self.reading.expected.take_if(|entry| entry.index <= purged).is_some() {
             self.reading.tail.entry = None;
-            self.require_snapshot(self.reading.tail.index);
+            self.reading.lacks_entry = true;
         }
     }
 

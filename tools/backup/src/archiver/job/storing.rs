@@ -133,9 +133,7 @@ impl Job {
         let bytes = files.first().map_or(0, |snapshot| snapshot.bytes);
         let log_bytes = files.iter().skip(1).map(|segment| segment.bytes).sum();
         self.snapshots = Snapshots { bytes, log_bytes, ..Snapshots::default() };
-        // An entry from before the snapshot does not prove that the cluster has the snapshot's history.
-        let has_evidence = survey.tail.entry.is_some() && survey.next > Some(survey.tail.index);
-        match survey.snapshot_age.filter(|_| has_evidence && !survey.has_gap) {
+        match survey.snapshot_age.filter(|_| !survey.has_gap) {
             None => self.require_snapshot(survey.tail.index),
             Some(_) if survey.has_old_keys || self.options.new_snapshot => {}
             Some(age) => self.snapshots.due_at = self.options.snapshot_every.saturating_sub(age),

@@ -25,6 +25,8 @@ pub struct Cluster {
     log: Vec<Option<(EntryHeader, Command)>>,
     pub purged: u64,
     checkpoint: u64,
+    /// The time in each report of a job, with the index that the log had then.
+    pub reports: Vec<(u64, i64)>,
     /// The state at each time of a write, also in abandoned histories.
     pub digests: BTreeMap<i64, Digest>,
 }
@@ -80,6 +82,7 @@ impl Cluster {
 
     pub fn roll_back(&mut self, index: u64) {
         self.log.truncate(index as usize);
+        self.reports.retain(|(reported_at, _)| *reported_at < index);
         self.state = State::new();
         for (header, command) in self.log.iter().flatten() {
             self.state.apply(header, command);
@@ -96,6 +99,9 @@ impl Cluster {
             unique_id: unique_id.unwrap_or_default(),
             applied_index: self.applied(),
             purged_index: self.purged,
+            backups: Vec::from_iter(
+                self.reports.last().map(|&(_, time_ms)| v1::Backup { time_ms, ..Default::default() }),
+            ),
             ..Default::default()
         }
     }

@@ -266,7 +266,13 @@ impl Process {
                 Ok(()) => prune(store, world.now_ms() - keep.as_millis() as i64, &inventory, &Silent).await,
                 Err(failure) => Err(failure),
             }),
-            Request::Report(_) => Input::Reported(reach),
+            Request::Report(point) => {
+                // A report from before a rollback does not reach the cluster.
+                if reach.is_ok() && self.breaks == world.breaks {
+                    world.cluster.reports.push((world.cluster.applied(), point.time_ms));
+                }
+                Input::Reported(reach)
+            }
         }
     }
 }
