@@ -130,11 +130,26 @@ func (f *failover) takeProbe(now time.Time) (member int, mayWait, isDue bool) {
 	return member, mayWait, true
 }
 
+// isScout reports whether a member's connection is replaced after each held probe. Behind a single address one is, so
+// that a balancer can choose another member before locks are lost.
+func (f *failover) isScout(member int) bool { return f.hasOneAddress && member == 0 }
+
+// waitOf returns how long a stale member should hold a probe.
+func (f *failover) waitOf(member int) time.Duration {
+	if f.isScout(member) {
+		return f.timeout / 4
+	}
+	return probeTimeout / 2
+}
+
 // onProbeFailed records that a member is unavailable, or has rejected the credential.
 func (f *failover) onProbeFailed(member int, now time.Time, isRejected bool) {
 	f.members[member].isProbed = false
 	if f.isSearching() {
 		f.fail(member, now, isRejected)
+		if f.isScout(member) {
+			f.next = member
+		}
 	}
 }
 

@@ -39,6 +39,10 @@ func (d *Driver) advance() {
 	now := time.Now()
 	if member, mayWait, isDue := d.failover.takeProbe(now); isDue {
 		d.probedAt = now
+		// The other members have had their turn, and a proxy may have lost this connection without closing it.
+		if member == d.failover.current && d.isUnresponsive {
+			d.conn.Discard(d.stay.channel)
+		}
 		d.tasks.Go(func() { d.probe(member, mayWait) })
 	}
 	if !d.probedAt.IsZero() && now.Sub(d.probedAt) > probeTimeout && !d.failover.isSearching() {
@@ -72,11 +76,12 @@ func (d *Driver) probe(member int, mayWait bool) {
 	if lease == nil || d.isRejected {
 		lease = &pb.Lease{Password: make([]byte, passwordBytes)}
 	}
-	d.mu.Unlock()
-	request := &pb.ExtendRequest{Lease: lease, WaitMs: new(uint32(0))}
+	var wait time.Duration
 	if mayWait {
-		request.WaitMs = new(uint32(probeTimeout.Milliseconds() / 2))
+		wait = d.failover.waitOf(member)
 	}
+	d.mu.Unlock()
+	request := &pb.ExtendRequest{Lease: lease, WaitMs: new(uint32(wait.Milliseconds()))}
 	ctx, cancel := context.WithTimeout(d.running, probeTimeout)
 	defer cancel()
 	sent, received := time.Now(), channel.Received()
@@ -115,8 +120,9 @@ func (d *Driver) probe(member int, mayWait bool) {
 	d.failover.onProbeFailed(member, time.Now(), isRejected)
 	// A member's own response keeps its connection, unless a new certificate may need a new one. A slow link may
 	// delay the response on the stream's connection.
+	isReplaced := mayWait && d.failover.isScout(member)
 	isInUse := channel == d.stay.channel && !d.failover.hasEnded
-	if isInUse && channel.Received() == received || !isInUse && (fault.Detail == nil || isRejected) {
+	if isInUse && channel.Received() == received || !isInUse && (fault.Detail == nil || isRejected || isReplaced) {
 		d.conn.Discard(channel)
 	}
 	if d.failover.hasEnded || d.period == nil {

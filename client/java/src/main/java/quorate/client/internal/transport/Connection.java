@@ -241,6 +241,10 @@ public final class Connection {
     if (probe != null) {
       probedAt = now;
       openProbes++;
+      // The other members have had their turn, and a proxy may have lost this connection without closing it.
+      if (probe.member() == failover.current() && isUnresponsive && channel != null) {
+        dialer.discard(channel);
+      }
       dialer.open(probe.member(), opened -> probe(probe, opened), error -> onProbeFailed(probe.member(), error));
     } else if (openProbes == 0 && !failover.isSearching()) {
       dialer.onSettled();
@@ -271,7 +275,7 @@ public final class Connection {
 
   /** Renews the session through a member, which also shows whether that member reaches a quorum. */
   private void probe(Failover.Probe probe, ManagedChannel probed) {
-    int waitMs = probe.mayWait() ? (int) Failover.PROBE_TIMEOUT.toMillis() / 2 : 0;
+    int waitMs = probe.mayWait() ? (int) Duration.ofNanos(failover.waitOf(probe.member())).toMillis() : 0;
     var request = ExtendRequest.newBuilder().setLease(owner.renewableLease().orElse(NO_LEASE)).setWaitMs(waitMs);
     var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(Waits.after(Failover.PROBE_TIMEOUT));
     Runnable onRenewed = owner.onRenewing();
@@ -287,8 +291,9 @@ public final class Connection {
         onProbeSucceeded(probe.member(), probed);
         return;
       }
+      boolean isReplaced = probe.mayWait() && failover.isScout(probe.member());
       // A slow link may delay the response on the stream's channel.
-      if (!keepsChannel(error) && (probed != channel || received.bytes() == bytesBefore)) {
+      if ((isReplaced || !keepsChannel(error)) && (probed != channel || received.bytes() == bytesBefore)) {
         dialer.discard(probed);
       }
       onProbeFailed(probe.member(), dialer.explain(probe.member(), error));

@@ -143,11 +143,27 @@ public final class Failover {
     return new Probe(member, hasFailed[member]);
   }
 
+  /**
+   * Returns whether a member's connection is replaced after each held probe. Behind a single address one is, so that a
+   * balancer can choose another member before locks are lost.
+   */
+  boolean isScout(int member) {
+    return hasOneAddress && member == 0;
+  }
+
+  /** Returns how long a stale member should hold a probe. */
+  long waitOf(int member) {
+    return isScout(member) ? timeout / 4 : PROBE_TIMEOUT.toNanos() / 2;
+  }
+
   /** Records that a member is unavailable, or has rejected the credential. */
   void onProbeFailed(int member, long now, boolean isRejected) {
     isProbed[member] = false;
     if (isSearching()) {
       fail(member, now, isRejected);
+      if (isScout(member)) {
+        next = member;
+      }
     }
   }
 
