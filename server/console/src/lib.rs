@@ -46,7 +46,7 @@ use quorate_coordination::auth::Authenticator;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::hosts::AllowedHosts;
-use quorate_transport::http_server;
+use quorate_transport::http_server::{self, HEADERS_TIMEOUT, HeaderCase};
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::{Caller, Socket};
@@ -102,7 +102,7 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFro
         .layer(middleware::from_fn_with_state(guard, guard::guard));
     let caller = |socket: &Socket| socket.caller().clone();
     tokio::select! {
-        () = http_server::serve(listener, router, http_server::HEADERS_TIMEOUT, caller) => {}
+        () = http_server::serve(listener, router, HEADERS_TIMEOUT, HeaderCase::Lower, caller) => {}
         () = sampling => {}
     }
 }

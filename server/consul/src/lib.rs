@@ -49,9 +49,10 @@ use quorate_core::access::acl::Identity;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::hosts::AllowedHosts;
-use quorate_transport::http_server;
+use quorate_transport::http_server::{self, HeaderCase};
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
+use quorate_transport::security::socket::Socket;
 
 use self::kv::listings::Listings;
 use self::kv::waiters::KvWaiters;
@@ -133,6 +134,7 @@ impl ConsulFrontend {
     /// Serves requests until the future is dropped.
     pub async fn serve(self, listener: Listener) {
         let router = routes::router(self.0.clone());
+        let caller = |socket: &Socket| socket.caller().clone();
         let wake_kv_queries = async {
             self.0.kv_waiters.first_use().await;
             let components = self.0.components.get().expect("queries are served only after the start");
@@ -140,7 +142,7 @@ impl ConsulFrontend {
         };
         tokio::select! {
             () = wake_kv_queries => {}
-            () = http_server::serve(listener, router, IDLE_TIMEOUT, |socket| socket.caller().clone()) => {}
+            () = http_server::serve(listener, router, IDLE_TIMEOUT, HeaderCase::Title, caller) => {}
             () = self.0.views.run_eviction() => {}
         }
     }

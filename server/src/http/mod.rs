@@ -56,8 +56,14 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: HttpFronte
         .route("/v1/prometheus/targets", get(targets::targets))
         .with_state(frontend)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));
-    http_server::serve(listener, router, http_server::HEADERS_TIMEOUT, |socket| socket.caller().clone())
-        .await;
+    http_server::serve(
+        listener,
+        router,
+        http_server::HEADERS_TIMEOUT,
+        http_server::HeaderCase::Lower,
+        |socket| socket.caller().clone(),
+    )
+    .await;
 }
 
 /// Mimics the `ruok` command of ZooKeeper's AdminServer, which Helm charts and probes written for ZooKeeper

@@ -20,7 +20,7 @@ const WEB: &str = r#"{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}
 /// A valid request, as (method and path, body), for each of the Consul API's write endpoints. All requests
 /// succeed if they are sent in this order. The first registers the instance [`WEB`], and the others act on
 /// that instance.
-const WRITES: [(&str, &str); 9] = [
+const WRITES: [(&str, &str); 11] = [
     (REGISTER, WEB),
     ("PUT /v1/agent/check/register", r#"{"Name": "extra", "ServiceID": "web", "TTL": "1h"}"#),
     ("PUT /v1/agent/check/fail/service:web", ""),
@@ -30,6 +30,8 @@ const WRITES: [(&str, &str); 9] = [
     ("PUT /v1/agent/check/deregister/service:web", ""),
     ("PUT /v1/agent/service/maintenance/web?enable=true", ""),
     ("PUT /v1/agent/service/deregister/web", ""),
+    ("PUT /v1/catalog/register", r#"{"Node": "db", "Address": "192.0.2.1"}"#),
+    ("PUT /v1/catalog/deregister", r#"{"Node": "db"}"#),
 ];
 
 /// Sends a request with one additional header line, and returns the response's status and body.
@@ -120,7 +122,8 @@ fn a_web_page_changes_nothing() {
         for header in ["Origin: http://localhost", "Sec-Fetch-Site: same-origin"] {
             assert_eq!(send_with(&member, request, header, body).0, 403, "{request} with {header}");
         }
-        assert_eq!(send(&member, request, body), (200, String::new()), "{request}");
+        let response = if request.contains("/catalog/") { "true" } else { "" };
+        assert_eq!(send(&member, request, body), (200, response.into()), "{request}");
     }
     assert_eq!(send_with(&member, "DELETE /v1/kv/a", "Origin: http://localhost", "").0, 403);
     assert_eq!(send_with(&member, "GET /v1/catalog/services", "Host: rebound.example.org", "").0, 421);
@@ -195,7 +198,7 @@ fn a_stale_member_ends_blocking_queries_and_closes_http_connections() {
         let lines = BufReader::new(stream).lines().map(|line| line.expect("a response"));
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let status: u16 = head[0][9..12].parse().expect("a status");
-        (status, head.iter().any(|line| line == "connection: close"))
+        (status, head.iter().any(|line| line == "Connection: close"))
     };
     let [member, other] = Member::start_pair(&[LISTEN]);
     let (consul, http) = (member.tls_port(), member.zookeeper_port - 1);

@@ -114,7 +114,7 @@ const CONSUL_SERVICE: &str =
 
 /// The routes of the Consul port: a method, the route below `/v1/`, the rest of the URL, a body and the status.
 /// `SESSION` stands for the id of a session of the team `shop`.
-const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 36] = [
+const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 38] = [
     ("GET", "kv/", "shop?recurse&ns=default", "", 404),
     ("PUT", "txn", "?ns=default", r#"[{"KV": {"Verb": "delete-tree", "Key": "shop"}}]"#, 403),
     ("PUT", "session/create", "?ns=default", r#"{"TTL": "1h"}"#, 200),
@@ -139,6 +139,8 @@ const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 36] = [
     ("GET", "agent/members", "", "", 403),
     ("GET", "agent/health/service/id/", "known", "", 403),
     ("GET", "agent/health/service/name/", "secret", "", 403),
+    ("PUT", "catalog/register", "", r#"{"Node": "db", "Address": "192.0.2.1"}"#, 403),
+    ("PUT", "catalog/deregister", "", r#"{"Node": "127.0.0.1", "ServiceID": "known"}"#, 403),
     ("GET", "catalog/datacenters", "", "", 200),
     ("GET", "catalog/services", "", "", 200),
     ("GET", "catalog/service/", "web", "", 403),

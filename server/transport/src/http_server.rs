@@ -31,12 +31,22 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
 this port requires TLS: use an https:// URL.\n";
 
+/// How the names of a response's headers are spelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeaderCase {
+    /// As in `content-type`.
+    Lower,
+    /// As in `Content-Type`. Go's servers do that, and some of Consul's clients compare the bytes.
+    Title,
+}
+
 /// Serves requests until the future is dropped. Handlers can extract the result of `describe` for their
 /// connection as a [`ConnectInfo`].
 pub async fn serve<I>(
     mut listener: Listener,
     router: Router,
     headers_timeout: Duration,
+    header_case: HeaderCase,
     describe: fn(&Socket) -> I,
 ) where
     I: Clone + Send + Sync + 'static,
@@ -44,8 +54,7 @@ pub async fn serve<I>(
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();
     builder
         .http1()
-        // Go's servers spell headers this way, and some of Consul's clients compare the bytes.
-        .title_case_headers(true)
+        .title_case_headers(header_case == HeaderCase::Title)
         .timer(TokioTimer::new())
         .header_read_timeout(headers_timeout)
         .max_buf_size(BUFFER_BYTES_MAX);
