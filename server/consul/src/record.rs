@@ -166,6 +166,8 @@ pub struct AgentServiceJson<'a> {
     tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
     weights: Weights,
     enable_tag_override: bool,
+    create_index: u64,
+    modify_index: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_hash: Option<String>,
 }
@@ -307,28 +309,19 @@ impl<'a> Record<'a> {
     }
 
     pub fn agent_service(&self) -> AgentServiceJson<'_> {
-        let ServiceJson {
-            id,
-            service,
-            tags,
-            address,
-            tagged_addresses,
-            meta,
-            port,
-            weights,
-            enable_tag_override,
-            ..
-        } = self.service();
+        let listed = self.service();
         AgentServiceJson {
-            id,
-            service,
-            tags,
-            meta,
-            port,
-            address,
-            tagged_addresses,
-            weights,
-            enable_tag_override,
+            id: listed.id,
+            service: listed.service,
+            tags: listed.tags,
+            meta: listed.meta,
+            port: listed.port,
+            address: listed.address,
+            tagged_addresses: listed.tagged_addresses,
+            weights: listed.weights,
+            enable_tag_override: listed.enable_tag_override,
+            create_index: listed.create_index,
+            modify_index: listed.modify_index,
             content_hash: None,
         }
     }

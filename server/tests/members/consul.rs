@@ -198,7 +198,7 @@ fn a_stale_member_ends_blocking_queries_and_closes_http_connections() {
         let lines = BufReader::new(stream).lines().map(|line| line.expect("a response"));
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let status: u16 = head[0][9..12].parse().expect("a status");
-        (status, head.iter().any(|line| line == "Connection: close"))
+        (status, head.iter().any(|line| line.eq_ignore_ascii_case("connection: close")))
     };
     let [member, other] = Member::start_pair(&[LISTEN]);
     let (consul, http) = (member.tls_port(), member.zookeeper_port - 1);
