@@ -9,22 +9,23 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorate_runtime::log_throttle::LogThrottle;
 use rustix::net::sockopt;
-use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::TlsMode;
+use super::active_config::PortConfig;
 use super::certificates::Certificates;
 use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
@@ -196,7 +197,7 @@ impl Acceptor {
         (!ready.is_read_closed()).then_some(turn)
     }
 
-    fn configuration(&self) -> Option<(Arc<ServerConfig>, watch::Receiver<Arc<Trust>>)> {
+    fn configuration(&self) -> Option<(PortConfig, watch::Receiver<Arc<Trust>>)> {
         let (active, trust) = self.certificates.as_ref()?.for_connection();
         let configuration = match self.port {
             Port::Clients => &active.grpc,
@@ -212,11 +213,20 @@ impl Acceptor {
         &self,
         stream: TcpStream,
         address: SocketAddr,
-        configuration: Arc<ServerConfig>,
+        configuration: PortConfig,
         trust: watch::Receiver<Arc<Trust>>,
         turn: Option<SemaphorePermit<'_>>,
     ) -> Option<Socket> {
-        let mut accepting = TlsAcceptor::from(configuration).accept(stream).into_fallible();
+        let mut accepting = pin!(async {
+            let mut reading = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+            let start = (&mut reading).await.map_err(|error| (error, reading.take_io()))?;
+            let configuration = configuration.select(&start.client_hello());
+            start
+                .into_stream(configuration)
+                .into_fallible()
+                .await
+                .map_err(|(error, stream)| (error, Some(stream)))
+        });
         // The first poll responds to the client's hello, which is the costly step. The turn ends before any wait for
         // the client, so a slow client delays no other.
         let early = (&mut accepting).now_or_never();
@@ -243,8 +253,9 @@ impl Acceptor {
                 };
                 return Some(Socket::tls(stream.into(), Some(address), remote, trust));
             }
-            Ok(Err((error, mut stream))) => {
+            Ok(Err((error, stream))) => {
                 self.reject(address, RejectionReason::Handshake, &describe(&error));
+                let mut stream = stream?;
                 // The connection is rejected anyway, so errors do not matter.
                 let _ = stream.shutdown().await;
                 let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;

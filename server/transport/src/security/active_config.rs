@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::UnixTime;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions};
+use rustls::{
+    ClientConfig, ConfigBuilder, ConfigSide, NamedGroup, ServerConfig, WantsVerifier, WantsVersions,
+};
 
 use super::ClientAuth;
 use super::certificates::Uses;
@@ -18,23 +21,43 @@ use super::own_identity::OwnIdentity;
 use super::trust::{Remote, Trust};
 use super::verifier::Verifier;
 
+/// The key exchanges that cost little CPU time. P-384 costs over ten times as much, but rustls prefers it.
+const FAST_GROUPS: [NamedGroup; 2] = [NamedGroup::X25519, NamedGroup::secp256r1];
+
+/// The server configurations of one port.
+#[derive(Clone, Debug)]
+pub struct PortConfig {
+    /// For the clients that offer one of the [`FAST_GROUPS`].
+    usual: Arc<ServerConfig>,
+    /// Has every supported key exchange.
+    complete: Arc<ServerConfig>,
+}
+
+impl PortConfig {
+    pub(super) fn select(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let offers_fast =
+            hello.named_groups().unwrap_or_default().iter().any(|group| FAST_GROUPS.contains(group));
+        if offers_fast { self.usual.clone() } else { self.complete.clone() }
+    }
+}
+
 /// The TLS configurations built from one version of the files.
 #[derive(Debug)]
 pub struct ActiveConfig {
     pub(super) identity: OwnIdentity,
     pub(super) trust: Arc<Trust>,
     /// The server configuration for gRPC clients.
-    pub grpc: Arc<ServerConfig>,
+    pub grpc: PortConfig,
     /// The server configuration for ZooKeeper clients.
-    pub zookeeper: Arc<ServerConfig>,
+    pub zookeeper: PortConfig,
     /// The server configuration for metrics and health. It requests no client certificate, because probes and
     /// scrapers have none.
-    pub http: Arc<ServerConfig>,
+    pub http: PortConfig,
     /// The server configuration for the web console and Consul's API. It requests client certificates,
     /// because both expose data that is subject to access control.
-    pub console: Arc<ServerConfig>,
+    pub console: PortConfig,
     /// The server and client configurations for peer connections.
-    pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    pub members: Option<(PortConfig, Arc<ClientConfig>)>,
     /// This member's certificate chain and key.
     pub own: Arc<CertifiedKey>,
     /// The cryptography provider, with the enabled cipher suites.
@@ -83,10 +106,10 @@ pub(super) fn build(
         [pair, peer_pair].map(|pair| trust.limiting_period(pair.leaf(), &pair.chain));
     let (begins, ends) = std::cmp::min_by_key(for_clients, for_members, |(_, end)| *end);
     Ok(ActiveConfig {
-        grpc: server(pair, &provider, of_clients(true), &[b"h2"])?,
-        zookeeper: server(pair, &provider, of_clients(false), &[])?,
-        console: server(pair, &provider, of_clients(false), &[b"http/1.1"])?,
-        http: server(pair, &provider, None, &[b"http/1.1"])?,
+        grpc: client_port(pair, &provider, of_clients(true), &[b"h2"])?,
+        zookeeper: client_port(pair, &provider, of_clients(false), &[])?,
+        console: client_port(pair, &provider, of_clients(false), &[b"http/1.1"])?,
+        http: client_port(pair, &provider, None, &[b"http/1.1"])?,
         members: members.transpose()?,
         own: pair.certified.clone(),
         provider,
@@ -105,7 +128,7 @@ fn for_peers(
     names: &MemberNames,
     trust: &Arc<Trust>,
     provider: &Arc<CryptoProvider>,
-) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
+) -> Result<(PortConfig, Arc<ClientConfig>), TlsError> {
     let (mut accepting, mut dialing) =
         (Verifier::new(trust, Remote::DialingPeer), Verifier::new(trust, Remote::DialedPeer));
     (accepting.member_names, dialing.member_names) = (Some(names.clone()), Some(names.clone()));
@@ -119,27 +142,50 @@ fn for_peers(
         .with_client_cert_resolver(Arc::new(own(pair)));
     client.alpn_protocols = vec![b"h2".to_vec()];
     client.resumption = Resumption::disabled();
-    Ok((server(pair, provider, Some(accepting), &[b"h2"])?, Arc::new(client)))
+    // A dialing member begins with rustls's preferred key exchange, and another one would cost it a round trip.
+    let complete = server(pair, provider, Some(Arc::new(accepting)), &[b"h2"])?;
+    Ok((PortConfig { usual: complete.clone(), complete }, Arc::new(client)))
+}
+
+/// Builds the configurations of a port for clients.
+fn client_port(
+    pair: &KeyPair,
+    provider: &Arc<CryptoProvider>,
+    verifier: Option<Verifier>,
+    protocols: &[&[u8]],
+) -> Result<PortConfig, TlsError> {
+    let verifier = verifier.map(Arc::new);
+    let mut fast = CryptoProvider::clone(provider);
+    fast.kx_groups.retain(|group| FAST_GROUPS.contains(&group.name()));
+    Ok(PortConfig {
+        usual: server(pair, &Arc::new(fast), verifier.clone(), protocols)?,
+        complete: server(pair, provider, verifier, protocols)?,
+    })
 }
 
 fn server(
     pair: &KeyPair,
     provider: &Arc<CryptoProvider>,
-    verifier: Option<Verifier>,
+    verifier: Option<Arc<Verifier>>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let builder = versions(ServerConfig::builder_with_provider(provider.clone()))?;
     let verifies_clients = verifier.is_some();
     let builder = match verifier {
-        Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(own(pair)));
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     if verifies_clients {
-        // A resumed session would keep the certificate of its first handshake without verifying it again.
+        // A resumed session would keep the certificate of its first handshake without verifying it again, even
+        // if the client has another certificate by now.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+    } else {
+        // Unlike rustls's cache of 256 sessions, tickets suffice for any number of clients. Their key is never stored,
+        // and a change of the certificate files replaces it.
+        config.ticketer = Ticketer::new().map_err(|error| TlsError::Rustls(error.to_string()))?;
     }
     Ok(Arc::new(config))
 }
