@@ -18,6 +18,20 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateMemberWithoutQuorum, exp_alerts: [{exp_labels: {job: quorate, instance: m2, severity: warning}, exp_annotations: {summary: 'm2 cannot reach the leader and is not serving clients'}}]}
       - {eval_time: 15m, alertname: QuorateMemberWithoutQuorum, exp_alerts: []}
+  - name: QuorateServiceDown
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_has_leader{job="quorate",instance="m2"}', values: '0x30'}
+      - {series: 'quorate_service_instances{job="quorate",instance="m1",name="shop/web",health="passing"}', values: '0x9 1x20'}
+      - {series: 'quorate_service_instances{job="quorate",instance="m1",name="shop/web",health="critical"}', values: '1x30'}
+      - {series: 'quorate_service_instances{job="quorate",instance="m2",name="shop/web",health="passing"}', values: '1x30'}
+      - {series: 'quorate_unnamed_services_down{job="quorate",instance="m1"}', values: '0x19 2x10'}
+      - {series: 'quorate_unnamed_services_down{job="quorate",instance="m2"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateServiceDown, exp_alerts: [{exp_labels: {job: quorate, name: shop/web, severity: warning}, exp_annotations: {summary: 'quorate: shop/web has no passing instance'}}]}
+      - {eval_time: 15m, alertname: QuorateServiceDown, exp_alerts: []}
+      - {eval_time: 25m, alertname: QuorateServiceDown, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: a service that the metrics do not name has no passing instance'}}]}
   - name: QuorateMemberDown
     interval: 1m
     input_series:

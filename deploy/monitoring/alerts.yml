@@ -177,6 +177,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the instances from a Kubernetes or ZooKeeper sync are not kept up to date"
+      - alert: QuorateServiceDown
+        # A member without a quorum may have an outdated registry.
+        expr: >-
+          max by (job, name) (quorate_service_instances{health="passing"}
+          and on (job, instance) quorate_has_leader == 1) == 0
+          or max by (job) (quorate_unnamed_services_down and on (job, instance) quorate_has_leader == 1) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ or $labels.name \"a service that the metrics do not name\" }} has no passing instance"
       - alert: QuorateIssuerKeysOutdated
         expr: max by (job, member) (quorate_cluster_findings{cause="issuer"})
         for: 10m

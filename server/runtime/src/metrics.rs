@@ -103,6 +103,10 @@ pub struct Gauges {
     /// For each remote cluster from which the leader imports service instances: the age of the imported data,
     /// in seconds.
     pub link_lags: GaugeVec,
+    /// Instances, labelled by their service's name and their health.
+    pub service_instances: IntGaugeVec,
+    /// Services without a passing instance that `service_instances` does not name.
+    pub unnamed_services_down: IntGauge,
     /// Resident memory of the process.
     pub resident_bytes: Gauge,
     /// Two gauges: the number of open file descriptors, and the maximum allowed.
@@ -274,6 +278,16 @@ impl Gauges {
                     Opts::new("quorate_link_lag_seconds", "Age of the data imported from a linked cluster."),
                     &["link"],
                 ),
+            ),
+            // Prometheus in Kubernetes sets the labels `service` and `namespace` itself.
+            service_instances: gauge_vec(
+                "quorate_service_instances",
+                "Instances of a service that anonymous clients may read.",
+                &["name", "health"],
+            ),
+            unnamed_services_down: gauge(
+                "quorate_unnamed_services_down",
+                "Services without a passing instance that quorate_service_instances does not name.",
             ),
             log_bytes: gauge("quorate_log_bytes", "Bytes of the log on disk."),
             resident_bytes: float_gauge("process_resident_memory_bytes", "Resident memory of the process."),

@@ -75,6 +75,7 @@ async fn zookeeper_ruok() -> impl IntoResponse {
 async fn metrics(State(frontend): State<HttpFrontend>) -> impl IntoResponse {
     if let Some(backend) = frontend.backend.get() {
         backend.monitor.refresh_gauges();
+        backend.discovery.directory().refresh_gauges();
     }
     let text = frontend.metrics.show();
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)

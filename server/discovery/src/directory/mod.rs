@@ -16,6 +16,7 @@ mod addresses;
 mod aliases;
 pub mod fan_out;
 pub(crate) mod feed;
+mod gauges;
 pub mod pacing;
 pub mod readers;
 mod rings;
@@ -83,6 +84,7 @@ struct Shared {
     first_use: Notify,
     pacer: Pacer,
     fan_out: FanOut,
+    sightings: Mutex<gauges::Sightings>,
 }
 
 #[derive(Debug)]

@@ -44,7 +44,7 @@ impl Directory {
             .inspect_err(|_| self.coordinator.authorizer().audit_registry_read(|| name.path(), identities))
     }
 
-    fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+    pub(super) fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
         self.coordinator
             .view()
             .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
@@ -132,8 +132,18 @@ impl Directory {
     /// `NoAuth` if the caller may read none of the instances, because of its roles or of an ACL. A denial by roles
     /// does not reveal whether the service exists.
     pub fn check_access(&self, service: &Service, identities: &[Identity]) -> Result<(), Error> {
+        if self.permits_access(service, identities) {
+            return Ok(());
+        }
         let name = service.name();
-        let is_permitted = self.coordinator.view().with_state(|state| {
+        self.coordinator.authorizer().audit_registry_read(|| name.path(), identities);
+        Err(Error::new(ErrorKind::NoAuth, name.path()))
+    }
+
+    /// Returns whether [`Directory::check_access`] would succeed, without auditing a denial.
+    pub(super) fn permits_access(&self, service: &Service, identities: &[Identity]) -> bool {
+        let name = service.name();
+        self.coordinator.view().with_state(|state| {
             let may_read = |path: String| state.permits_path(&path, Permissions::READ, identities);
             let mut instances = service.entries().iter().filter_map(|entry| may_read(entry.path(name)));
             match instances.next() {
@@ -142,12 +152,7 @@ impl Directory {
                     .check_role_permissions(&name.instances_path(), Permissions::READ, identities)
                     .is_ok(),
             }
-        });
-        if is_permitted {
-            return Ok(());
-        }
-        self.coordinator.authorizer().audit_registry_read(|| name.path(), identities);
-        Err(Error::new(ErrorKind::NoAuth, name.path()))
+        })
     }
 
     /// Checks a request for all services of a namespace.
