@@ -28,6 +28,8 @@ use crate::recipes::require_stat;
 /// timeouts.put_if("read: 2ms", good).await?;
 /// assert_eq!(timeouts.rollback(good).await?, 3);
 /// assert_eq!(timeouts.history().await?[2].data, "read: 2s");
+/// timeouts.delete().await?;
+/// assert_eq!(timeouts.get().await?, None);
 /// # Ok(())
 /// # });
 /// ```
@@ -116,6 +118,14 @@ impl Config {
             return Err(rejected(Rejection::new(ErrorKind::NoNode, detail)));
         };
         self.put(node.data.unwrap_or_default()).await
+    }
+
+    /// Deletes the value with all its revisions. The next write has the revision 1.
+    ///
+    /// # Errors
+    /// `NoNode` if the value does not exist.
+    pub async fn delete(&self) -> Result<()> {
+        self.client.delete_recursive(&self.path).await.map(drop)
     }
 
     /// Returns a stream of the current revision and later ones, which ends with its first error. It may skip a

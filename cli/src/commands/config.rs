@@ -1,16 +1,21 @@
 //! `quorate config`: manages named configuration values and their revision history.
 
+use std::io::IsTerminal;
+
 use bytes::Bytes;
 use clap::Subcommand;
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Guard, MultiOperation};
 use quorate_core::registry::configuration::{self, ROOT};
 use quorate_proto::v1;
 use serde::Serialize;
 
 use super::create::create_parents;
 use super::ls::{below, readable_below};
+use super::watch::{self, WatchArguments};
 use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::output::human::{block, excerpt};
 use crate::output::json::DataJson;
 use crate::output::table::{Cell, Table};
@@ -47,12 +52,34 @@ pub enum ConfigCommand {
         #[arg(long)]
         raw: bool,
     },
+    /// Edit a value in $VISUAL or $EDITOR.
+    ///
+    /// If another client changes the value meanwhile, or the write fails, the edited text is kept in a file.
+    Edit {
+        /// Name of the configuration value.
+        name: String,
+    },
+    /// Delete a value with all its revisions. On a terminal, ask first.
+    Delete {
+        /// Name of the configuration value.
+        name: String,
+        /// Delete the value only if this is the current revision.
+        #[arg(long)]
+        revision: Option<u32>,
+        /// Do not ask.
+        #[arg(short, long)]
+        force: bool,
+    },
     /// List all configuration values.
     List,
     /// Print a value whenever it changes, until Ctrl-C.
     Watch {
         /// Name of the configuration value.
-        name: String,
+        #[arg(required_unless_present = "recursive")]
+        name: Option<String>,
+        /// Also watch the values below NAME, or all values without a NAME. Those that you may not read are left out.
+        #[arg(short, long)]
+        recursive: bool,
     },
     /// List a value's revisions and their changes.
     History {
@@ -108,9 +135,14 @@ pub async fn run(command: ConfigCommand, context: &mut Context) -> Outcome {
         }
         ConfigCommand::Get { name, revision, raw } => get(context, &name, revision, raw).await,
         ConfigCommand::List => list(context).await,
-        ConfigCommand::Watch { name } => {
-            let path = configuration::path(&name)?;
-            super::watch::run(super::watch::WatchArguments::of(path), context).await
+        ConfigCommand::Edit { name } => edit(context, &name).await,
+        ConfigCommand::Delete { name, revision, force } => delete(context, &name, revision, force).await,
+        ConfigCommand::Watch { name, recursive } => {
+            let arguments = match name.as_deref().map(configuration::path).transpose()? {
+                Some(path) if !recursive => WatchArguments::of(path),
+                _ => WatchArguments::of_values_below(name.unwrap_or_default()),
+            };
+            watch::run(arguments, context).await
         }
         ConfigCommand::History { name } => history(context, &name).await,
         ConfigCommand::Export { name, to, stop } => {
@@ -142,13 +174,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
     for _ in 0..ATTEMPTS_MAX {
         let current = read(context, &path).await?.map(|(_, stat, _)| stat.version);
         let current_revision = current.map_or(0, configuration::revision_of);
-        if let Some(expected) = expected
-            && expected != current_revision
-        {
-            return Err(Failure::conflict(format!(
-                "{name} is at revision {current_revision}, not {expected}"
-            )));
-        }
+        check_revision(name, current_revision, expected)?;
         let stored = below(context, &path, false).await?;
         let stored = stored.iter().map(|child| child.name.as_str());
         let (revision, operations) = configuration::put(name, value.clone(), current, stored)?;
@@ -170,16 +196,82 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
     Err(Failure::conflict(format!("cannot update {name}: too many concurrent changes; try again")))
 }
 
+fn check_revision(name: &str, current: u32, expected: Option<u32>) -> Outcome {
+    match expected {
+        Some(expected) if expected != current => {
+            Err(Failure::conflict(format!("{name} is at revision {current}, not {expected}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn edit(context: &mut Context, name: &str) -> Outcome {
+    let path = configuration::path(name)?;
+    let (old, stat, _) = read(context, &path).await?.ok_or_else(|| no_such_value(name))?;
+    let store = async |new: Vec<u8>| {
+        let stored = below(context, &path, false).await?;
+        let stored = stored.iter().map(|child| child.name.as_str());
+        let (revision, operations) = configuration::put(name, new.into(), Some(stat.version), stored)?;
+        commit_if_unchanged(context, name, &stat, operations).await.map(|_| revision)
+    };
+    let saved = super::edit::edit(&path, &old, store).await?;
+    let revision = saved.unwrap_or(configuration::revision_of(stat.version));
+    let document = serde_json::json!({ "name": name, "revision": revision, "changed": saved.is_some() });
+    context.output.show(&document, |_| match saved {
+        Some(_) => format!("{name} is at revision {revision}"),
+        None => format!("{name} is unchanged"),
+    })
+}
+
+async fn delete(context: &mut Context, name: &str, expected: Option<u32>, force: bool) -> Outcome {
+    let path = configuration::path(name)?;
+    let (_, stat, _) = read(context, &path).await?.ok_or_else(|| no_such_value(name))?;
+    let revision = configuration::revision_of(stat.version);
+    check_revision(name, revision, expected)?;
+    let stored = below(context, &path, false).await?;
+    if !force && std::io::stdin().is_terminal() {
+        super::rm::confirm_deletion(&format!("{name} and its history"))?;
+    }
+    let stored = stored.iter().map(|child| child.name.as_str());
+    let operations = configuration::remove(name, Some(stat.version), stored)?;
+    let zxid = commit_if_unchanged(context, name, &stat, operations).await?;
+    let document = ValueJson { name: name.into(), revision, zxid, data: DataJson::default() };
+    context.output.show(&document, |_| format!("deleted {name}"))
+}
+
+/// Applies `operations` unless the value has changed since `seen` was read, and returns their zxid. A revision would
+/// not show that the value was deleted and created again.
+async fn commit_if_unchanged(
+    context: &mut Context,
+    name: &str,
+    seen: &v1::Stat,
+    mut operations: Vec<MultiOperation>,
+) -> Outcome<u64> {
+    let path = configuration::path(name)?;
+    operations
+        .insert(0, MultiOperation::Guard(Guard::Modified { path: path.clone(), zxid: Zxid(seen.mzxid) }));
+    match context.api.multi(&path, operations).await {
+        Err(failure) if failure.exit_code() == CONFLICT => Err(Failure::conflict(format!(
+            "another client has changed or deleted {name}, so nothing was written"
+        ))),
+        response => Ok(response?.zxid),
+    }
+}
+
+fn no_such_value(name: &str) -> Failure {
+    Failure::not_found(format!("no such configuration value: {name}"))
+}
+
 async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool) -> Outcome {
     let path = match revision {
         None => configuration::path(name)?,
         Some(revision) => configuration::revision_path(name, revision)?,
     };
     let Some((data, stat, zxid)) = read(context, &path).await? else {
-        return Err(Failure::not_found(match revision {
-            None => format!("no such configuration value: {name}"),
-            Some(revision) => format!("{name} has no revision {revision}"),
-        }));
+        return Err(match revision {
+            None => no_such_value(name),
+            Some(revision) => Failure::not_found(format!("{name} has no revision {revision}")),
+        });
     };
     if raw {
         return context.output.raw(&data);
@@ -219,7 +311,7 @@ async fn list(context: &mut Context) -> Outcome {
 async fn history(context: &mut Context, name: &str) -> Outcome {
     let revisions_kept = readable_below(context, &configuration::path(name)?, true).await?;
     if revisions_kept.is_empty() {
-        return Err(Failure::not_found(format!("no such configuration value: {name}")));
+        return Err(no_such_value(name));
     }
     let mut revisions = Vec::new();
     let mut before: Option<Bytes> = None;

@@ -36,9 +36,22 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
     let v1::GetResponse { data, stat, .. } =
         context.api.call_on(&path, Call::Read, ZnodesClient::get, &request).await?;
     let (old, read_at) = (data.unwrap_or_default(), Zxid(stat.unwrap_or_default().mzxid));
+    let is_changed =
+        edit(&path, &old, async |new| store(context, &path, new, read_at).await).await?.is_some();
+    let text = format!("{path} {}", if is_changed { "was saved" } else { "is unchanged" });
+    context.output.show(&serde_json::json!({ "path": path, "changed": is_changed }), |_| text)
+}
+
+/// Lets the user edit `old`, the data of the node at `path`, and returns the result of `store` if the data has changed.
+/// If a changed text is not stored, it stays in a file that the failure names.
+pub(super) async fn edit<T>(
+    path: &str,
+    old: &[u8],
+    store: impl AsyncFnOnce(Vec<u8>) -> Outcome<T>,
+) -> Outcome<Option<T>> {
     // The name keeps its extension, which selects the editor's syntax.
     let name = String::from_iter(
-        last_name(&path).chars().filter(|c| c.is_ascii_alphanumeric() || *c == '.').take(100),
+        last_name(path).chars().filter(|c| c.is_ascii_alphanumeric() || *c == '.').take(100),
     );
     let file = std::env::temp_dir().join(format!(
         "quorate-{}-{}-{name}",
@@ -49,7 +62,7 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
         |error: std::io::Error| Failure::other(format!("{}: {error}; nothing was saved", file.display()));
     let mut opened =
         std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file).map_err(failed)?;
-    if let Err(error) = opened.write_all(&old) {
+    if let Err(error) = opened.write_all(old) {
         std::fs::remove_file(&file).map_err(failed)?;
         return Err(failed(error));
     }
@@ -60,8 +73,8 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
     }
     let is_changed = new != old;
     let stored = match edited {
-        Ok(()) if is_changed => store(context, &path, new, read_at).await,
-        other => other,
+        Ok(()) if is_changed => store(new).await.map(Some),
+        other => other.map(|()| None),
     };
     match stored {
         Err(failure) if is_changed => {
@@ -69,9 +82,7 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
         }
         stored => {
             std::fs::remove_file(&file)?;
-            stored?;
-            let text = format!("{path} {}", if is_changed { "was saved" } else { "is unchanged" });
-            context.output.show(&serde_json::json!({ "path": path, "changed": is_changed }), |_| text)
+            stored
         }
     }
 }

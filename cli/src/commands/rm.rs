@@ -43,7 +43,12 @@ async fn confirm(context: &mut Context, path: &str) -> Outcome {
         counted.inc(1);
     }
     counted.finish_and_clear();
-    eprint!("Delete {} ({} nodes)? [y/N] ", line(path), counted.position() + 1);
+    confirm_deletion(&format!("{} ({} nodes)", line(path), counted.position() + 1))
+}
+
+/// Asks the user whether to delete `what`, and fails unless the reply is yes.
+pub(super) fn confirm_deletion(what: &str) -> Outcome {
+    eprint!("Delete {what}? [y/N] ");
     let mut reply = String::new();
     std::io::stdin().read_line(&mut reply)?;
     match reply.trim().to_ascii_lowercase().as_str() {

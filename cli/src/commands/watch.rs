@@ -11,6 +11,8 @@ use clap::Args;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::request::WatchKind;
+use quorate_core::registry::configuration;
+use quorate_core::tree::path::{last_name, parent};
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
@@ -56,6 +58,9 @@ pub struct WatchArguments {
     /// Whether to suppress children-changed events.
     #[arg(skip)]
     without_children: bool,
+    /// Prints only the events of the configuration values at or below this name. An empty name selects all.
+    #[arg(skip)]
+    values_below: Option<String>,
 }
 
 impl WatchArguments {
@@ -63,6 +68,19 @@ impl WatchArguments {
     pub fn of(path: String) -> WatchArguments {
         WatchArguments { path: Some(path), without_children: true, ..WatchArguments::default() }
     }
+
+    /// Returns the arguments for watching the configuration values `name` and `name.*`, or all if `name` is empty.
+    pub fn of_values_below(name: String) -> WatchArguments {
+        let all = WatchArguments::of(configuration::ROOT.into());
+        WatchArguments { recursive: true, values_below: Some(name), ..all }
+    }
+}
+
+/// Returns whether `path` is the node of a configuration value at or below `name`, and not one of its revisions.
+fn is_value_below(path: &str, name: &str) -> bool {
+    let rest = last_name(path).strip_prefix(name);
+    parent(path) == configuration::ROOT
+        && rest.is_some_and(|rest| name.is_empty() || rest.is_empty() || rest.starts_with('.'))
 }
 
 /// One event in JSON output.
@@ -125,7 +143,7 @@ async fn follow(
     handler: Option<&Handler>,
     context: &mut Context,
 ) -> Outcome {
-    let WatchArguments { recursive, since, count, without_children, .. } = arguments;
+    let WatchArguments { recursive, since, count, without_children, values_below, .. } = arguments;
     // The watch would silently skip every change up to that transaction. Only a linearizable read knows the latest one.
     if let Some(since) = since
         && context.api.consistency().is_none()
@@ -199,6 +217,9 @@ async fn follow(
                     }
                     position = reached;
                     if without_children && event.kind() == v1::EventKind::NodeChildrenChanged {
+                        continue;
+                    }
+                    if values_below.as_ref().is_some_and(|name| !is_value_below(&event.path, name)) {
                         continue;
                     }
                     show(context, event, handler).await?;
