@@ -123,7 +123,8 @@ fn table(style: &Style, locks: &[LockJson]) -> String {
     if locks.is_empty() {
         return style.dim("no locks");
     }
-    let mut table = Table::new(&["LOCK", "KIND", "STATE", "FOR", "SESSION", "TOKEN", "CLIENT", "DATA"]);
+    let mut table =
+        Table::new(&["LOCK", "KIND", "STATE", "FOR", "SESSION", "TOKEN", "CLIENT", "LABEL", "DATA"]);
     let mut notes = String::new();
     for lock in locks {
         for contender in &lock.queue {
@@ -137,6 +138,7 @@ fn table(style: &Style, locks: &[LockJson]) -> String {
                 Cell::text(contender.session.as_deref().unwrap_or("(not readable)")),
                 Cell::number(contender.token.map(|token| token.to_string()).unwrap_or_default()),
                 Cell::text(contender.client.name()),
+                Cell::text(contender.client.label.as_deref().unwrap_or("-")),
                 Cell::text(excerpt(contender.data.as_bytes(), 30)),
             ]);
         }

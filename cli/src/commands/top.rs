@@ -95,7 +95,7 @@ fn table(style: &Style, heading: &'static str, rows: &[LoadJson], duration_ms: u
     for row in rows {
         let counts = [row.reads, row.writes, row.events].map(|total| Cell::number(rate(total)));
         table.row(
-            [Cell::text(&row.name)]
+            [Cell::text(format!("{} {}", row.name, row.label).trim_end())]
                 .into_iter()
                 .chain(counts)
                 .chain([Cell::number(size(rate(row.bytes)))])

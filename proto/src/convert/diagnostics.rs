@@ -54,6 +54,9 @@ pub struct TopJson {
 pub struct LoadJson {
     /// The client or the prefix.
     pub name: String,
+    /// For a session, how its client names itself.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub label: String,
     /// The number of reads.
     pub reads: u64,
     /// The number of writes.
@@ -72,6 +75,8 @@ pub struct SessionJson {
     pub address: String,
     /// The client's other identities.
     pub identities: Vec<String>,
+    /// How the client names itself.
+    pub label: Option<String>,
     /// The team that the session is charged to.
     pub team: Option<String>,
     /// Whether the client is connected.
@@ -108,6 +113,7 @@ impl From<v1::GetSessionResponse> for SessionJson {
                 port => format!("{}:{port}", client.address),
             },
             identities: client.identities,
+            label: Some(client.label).filter(|label| !label.is_empty()),
             team: Some(client.team).filter(|team| !team.is_empty()),
             connected: client.is_connected,
             member: session.member_id,
@@ -124,8 +130,8 @@ impl From<v1::GetSessionResponse> for SessionJson {
     }
 }
 
-fn load(v1::LoadEntry { name, reads, writes, bytes, events }: v1::LoadEntry) -> LoadJson {
-    LoadJson { name, reads, writes, bytes, events }
+fn load(v1::LoadEntry { name, reads, writes, bytes, events, label }: v1::LoadEntry) -> LoadJson {
+    LoadJson { name, label, reads, writes, bytes, events }
 }
 
 impl From<v1::ListEventsResponse> for EventsJson {

@@ -73,6 +73,7 @@ impl ClusterAdmin {
             PeerRequest::Sessions(sessions) => {
                 Ok(PeerResponse::Sessions(self.sessions.own_details(&sessions)))
             }
+            PeerRequest::Labels(sessions) => Ok(PeerResponse::Labels(self.sessions.own_labels(&sessions))),
             PeerRequest::Digest { mark, recompute } => {
                 let (digest, again) = self.digests.digest_at(mark, recompute).await.map_err(rejected)?;
                 Ok(PeerResponse::Digest(digest, again))

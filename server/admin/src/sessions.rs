@@ -1,5 +1,5 @@
-//! Closes sessions for operators, and collects the details that are not replicated: the client's identities and
-//! the time since its last heartbeat.
+//! Closes sessions for operators, and collects the details that are not replicated: the client's identities, its
+//! label, and the time since its last heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{SessionId, Zxid};
+use quorate_core::id::{MemberId, SessionId, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
 use quorate_core::operations::reply::SessionInfo;
 use quorate_core::operations::request::Consistency;
@@ -136,7 +136,7 @@ impl SessionAdmin {
     /// Describes the client of each session. For one that is not connected, this is its latest connection. The
     /// description of a session outside `scope` is empty.
     pub async fn clients(&self, scope: &Scope, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
-        let details = self.details(sessions.clone()).await;
+        let (details, labels) = tokio::join!(self.details(sessions.clone()), self.labels(scope, &sessions));
         let describe = |session: SessionId| {
             let team =
                 self.coordinator.view().with_state(|state| self.coordinator.local().team_of(state, session));
@@ -152,10 +152,39 @@ impl SessionAdmin {
             v1::SessionClient {
                 is_connected,
                 idle_ms: silent_ms,
+                label: labels.get(&session).cloned().unwrap_or_default(),
                 ..describe_client(&identities, team.as_deref())
             }
         };
         sessions.into_iter().map(describe).collect()
+    }
+
+    /// Returns the labels of those sessions that are within `scope`. Only the member that a client has last connected
+    /// to knows its label, so that of a dead client lasts as long as that member runs.
+    pub async fn labels(&self, scope: &Scope, sessions: &[SessionId]) -> BTreeMap<SessionId, String> {
+        let mut by_member: BTreeMap<MemberId, Vec<SessionId>> = BTreeMap::new();
+        self.coordinator.view().with_state(|state| {
+            for view in sessions.iter().filter_map(|session| state.session(*session)) {
+                if scope.includes(self.coordinator.local().team_of(state, view.session).as_ref()) {
+                    by_member.entry(view.member).or_default().push(view.session);
+                }
+            }
+        });
+        let pending = by_member.into_iter().map(|(member, sessions)| async move {
+            if member == self.coordinator.member() {
+                return self.own_labels(&sessions);
+            }
+            match self.coordinator.replica().peers().query(member.0, &PeerRequest::Labels(sessions)).await {
+                Ok(PeerResponse::Labels(labels)) => labels,
+                Ok(_) | Err(_) => BTreeMap::new(),
+            }
+        });
+        futures_util::future::join_all(pending).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the labels that this member knows.
+    pub(super) fn own_labels(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, String> {
+        sessions.iter().map(|session| (*session, self.coordinator.local().label_of(*session))).collect()
     }
 
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.

@@ -1,5 +1,6 @@
 //! Request handling shared by the console's routes: the caller's identity, query parsing and error responses.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -19,6 +20,7 @@ use quorate_core::access::jwt::is_jwt;
 use quorate_core::access::roles::Role;
 use quorate_core::codec::reason::Reason;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{Child, ReadResult};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
@@ -92,6 +94,14 @@ impl Principal {
         }
         let scope = self.components.administration.scope(operation, &self.identities, Role::Operator).await;
         Ok((scope.map_err(|error| self.name_in_denial(error))?, &self.components.backend))
+    }
+
+    /// Returns the labels of those sessions that the caller may inspect, which may be none.
+    pub async fn labels(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, String> {
+        match self.components.administration.permitted_scope(&self.identities, Role::Operator) {
+            Some(scope) => self.components.backend.admin.sessions.labels(&scope, sessions).await,
+            None => BTreeMap::new(),
+        }
     }
 
     /// Returns whether the caller has `role`, and only polls what the audit log has just recorded.

@@ -70,6 +70,7 @@ pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult 
             "ephemerals": session.ephemerals,
             "attached": session.epoch.0,
             "client": Vec::from_iter(names),
+            "label": client.label,
             "connected": client.is_connected,
             "team": client.team,
             "locks": locks,

@@ -282,9 +282,9 @@ impl Sessions {
         admitted.inspect_err(|_| self.metrics.sessions_rejected.inc())
     }
 
-    /// Records the source port of a session's connection, for operators.
-    pub fn set_client_port(&self, session: SessionId, port: u16) {
-        self.local.set_client_port(session, port);
+    /// Records the source port and the label of a session's connection, for operators.
+    pub fn describe_connection(&self, session: SessionId, port: Option<u16>, label: String) {
+        self.local.describe_connection(session, port, label);
     }
 
     /// Closes a session, authorized by its password, and returns the zxid of the close.

@@ -73,13 +73,19 @@ impl Administration {
         identities: &[Identity],
         role: Role,
     ) -> Result<Scope, Error> {
-        let authorizer = self.coordinator.authorizer();
-        if !authorizer.acts_as(role, identities)
-            && let Some(team) = authorizer.access().team_of(identities)
-        {
-            return Ok(Scope::Team(team.clone()));
+        match self.permitted_scope(identities, role) {
+            Some(team @ Scope::Team(_)) => Ok(team),
+            _ => self.authorise(operation, identities, role).await.map(|()| Scope::All),
         }
-        self.authorise(operation, identities, role).await.map(|()| Scope::All)
+    }
+
+    /// Like [`Administration::scope`], for details that a response simply omits. Nothing is audited.
+    pub fn permitted_scope(&self, identities: &[Identity], role: Role) -> Option<Scope> {
+        let authorizer = self.coordinator.authorizer();
+        if authorizer.acts_as(role, identities) {
+            return Some(Scope::All);
+        }
+        authorizer.access().team_of(identities).cloned().map(Scope::Team)
     }
 
     /// Runs a membership change if the caller is an admin, and writes the outcome and the affected `members`

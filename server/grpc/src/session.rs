@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use quorate_coordination::auth::merge_identities;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::limits::too_large;
 use quorate_coordination::outbox::{Outbox, Outgoing};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
@@ -41,6 +42,9 @@ use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, caller_of, to_status};
 use super::decoding::{SessionFrame, SessionFrames, Undecoded};
 use super::large_responses::{Streamed, streaming_replies};
+
+/// The maximum size of the label with which a client names itself. A longer one is rejected.
+const LABEL_BYTES_MAX: usize = 256;
 
 /// The `Session` service.
 #[derive(Debug)]
@@ -78,10 +82,15 @@ impl v1::session_server::Session for SessionService {
         let mut first = incoming.next().await?.ok_or_else(no_connect)?;
         let connect_request = first.head.connect.take().ok_or_else(no_connect)?;
         caller.is_upkeep = connect_request.resume.is_some();
-        if connect_request.with_claims {
+        let is_library = connect_request.with_claims || connect_request.own_failover;
+        if is_library {
             caller.note_own_failover();
         }
         let attached = async {
+            if connect_request.label.len() > LABEL_BYTES_MAX {
+                let size = format!("{} bytes", connect_request.label.len());
+                return Err(too_large("connect.label", size, LABEL_BYTES_MAX));
+            }
             let identities = self.context.log_in(known, &connect_request.credentials).await?;
             self.context.coordinator.authorizer().admit_connection(&caller, &identities)?;
             let resume = match connect_request.resume {
@@ -114,19 +123,16 @@ impl v1::session_server::Session for SessionService {
             }
         };
         self.context.coordinator.authorizer().report_denied_watches(&connection.attachment);
-        if let Some(address) = caller.address {
-            self.context
-                .coordinator
-                .sessions()
-                .set_client_port(connection.attachment.session, address.port());
-        }
+        let port = caller.address.map(|address| address.port());
+        let label = connect_request.label;
+        self.context.coordinator.sessions().describe_connection(connection.attachment.session, port, label);
         let accepted = v1::Connected {
             with_claims: connect_request.with_claims,
             read_only: connection.read_only.clone().map(Into::into),
             ..connected(connection.attachment, self.context.coordinator.member(), connection.zxid)
         };
         let is_read_only = connection.read_only.is_some();
-        let takes_claims = connect_request.with_claims && !is_read_only;
+        let takes_claims = is_library && !is_read_only;
         let (claims, notices) = takes_claims
             .then(|| {
                 Claims::new(

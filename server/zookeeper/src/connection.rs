@@ -148,7 +148,11 @@ async fn open(
     if connect_request.resume().is_none() {
         frontend.replay.begin_new(attachment.session);
     }
-    frontend.coordinator.sessions().set_client_port(attachment.session, address.port());
+    frontend.coordinator.sessions().describe_connection(
+        attachment.session,
+        Some(address.port()),
+        String::new(),
+    );
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
     let coordinator = frontend.coordinator.clone();
     let send_heartbeat = move || coordinator.sessions().touch(attachment.session, attachment.epoch);

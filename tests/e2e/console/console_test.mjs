@@ -147,13 +147,13 @@ async function checkPages(browser) {
   await instances.filter({ hasText: "q7m2z" }).waitFor({ state: "detached" });
   await instances.filter({ hasText: "c-3" }).waitFor();
 
-  await open("locks", "ann at worker-7", XSS_PAYLOAD, "scheduler-2");
+  await open("locks", "ann at worker-7", XSS_PAYLOAD, "scheduler-2", "quorate@");
   await screenshot("locks");
   // The list must include sessions on other members, even if this member is not the leader.
   await open("sessions", "3 total");
   const rows = page.locator("tbody tr");
   await page.getByText(/ ago$/).nth(2).waitFor();
-  for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.* ago/s);
+  for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.*quorate@.* ago/s);
   await screenshot("sessions");
   const writer = start("sh", "-c", 'while "$0" set "$1" "$2"; do :; done', QUORATE, `/${XSS_PAYLOAD}`, XSS_PAYLOAD);
   await open("activity", "there was no leader at startup");

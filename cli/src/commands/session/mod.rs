@@ -66,6 +66,7 @@ fn parse_readings(text: &str) -> Result<Readings, String> {
 pub(super) struct ClientJson {
     address: Option<String>,
     identities: Vec<String>,
+    pub(super) label: Option<String>,
     team: Option<String>,
     connected: Option<bool>,
     /// The time since the last heartbeat.
@@ -88,6 +89,7 @@ pub(super) async fn clients_of(context: &mut Context, sessions: Vec<u64>) -> Out
         clients.extend(described.clients.into_iter().map(|client| ClientJson {
             address: Some(client.address).filter(|address| !address.is_empty()),
             identities: client.identities,
+            label: Some(client.label).filter(|label| !label.is_empty()),
             team: Some(client.team).filter(|team| !team.is_empty()),
             connected: Some(client.is_connected),
             idle_ms: client.idle_ms,
@@ -145,8 +147,16 @@ async fn list(context: &mut Context, team: Option<String>) -> Outcome {
                 "no sessions"
             });
         }
-        let mut table =
-            Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS", "HEARTBEAT", "CLIENT"]);
+        let mut table = Table::new(&[
+            "ID",
+            "MEMBER",
+            "TIMEOUT",
+            "EPHEMERALS",
+            "CONNECTS",
+            "HEARTBEAT",
+            "CLIENT",
+            "LABEL",
+        ]);
         for session in &sessions {
             table.row(vec![
                 Cell::text(&session.id),
@@ -158,6 +168,7 @@ async fn list(context: &mut Context, team: Option<String>) -> Outcome {
                     session.client.idle_ms.map_or("-".into(), |idle| format!("{} ago", duration(idle))),
                 ),
                 Cell::text(session.client.name()),
+                Cell::text(session.client.label.as_deref().unwrap_or("-")),
             ]);
         }
         table.render(style)

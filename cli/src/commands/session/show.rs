@@ -26,6 +26,7 @@ fn table(style: &Style, id: SessionId, session: &SessionJson) -> String {
     let mut facts = vec![
         ("session", id.to_string()),
         ("client", session.address.clone()),
+        ("label", session.label.clone().unwrap_or_default()),
         ("identities", session.identities.join(" ")),
         ("team", session.team.clone().unwrap_or_default()),
     ];

@@ -41,7 +41,7 @@ impl Diagnostics {
             Some((
                 report.ended_ms.is_some(),
                 client.is_connected,
-                report.port != 0,
+                report.port != 0 || !client.label.is_empty(),
                 !client.address.is_empty(),
             ))
         });
@@ -70,6 +70,7 @@ impl Diagnostics {
             client: Some(v1::SessionClient {
                 is_connected: watches.is_some(),
                 idle_ms: self.coordinator.sessions().idle_time(session).map(|idle| idle.as_millis() as u64),
+                label: record.label,
                 ..describe_client(&record.identities, record.team.as_deref())
             }),
             port: record.port.unwrap_or(0).into(),

@@ -54,11 +54,11 @@ impl Diagnostics {
         let counts = self.count(checked_duration(request)?, request.depth as usize, scope).await?;
         Ok(v1::TopResponse {
             duration_ms: request.duration_ms,
-            clients: entries(counts.clients, |identities| client_name(&identities)),
+            clients: entries(counts.clients, |identities| (client_name(&identities), String::new())),
             sessions: entries(counts.sessions, |session| {
-                session.map_or(NO_SESSION.into(), |id| self.session_name(id))
+                session.map_or((NO_SESSION.into(), String::new()), |id| self.name_and_label(id))
             }),
-            paths: entries(counts.paths, |path| path),
+            paths: entries(counts.paths, |path| (path, String::new())),
             missing_members: Vec::new(),
         })
     }
@@ -81,9 +81,9 @@ impl Diagnostics {
         Ok(sample.finish())
     }
 
-    fn session_name(&self, session: SessionId) -> String {
+    fn name_and_label(&self, session: SessionId) -> (String, String) {
         let record = self.record_of(session).unwrap_or_default();
-        format!("{session} {}", client_name(&record.identities))
+        (format!("{session} {}", client_name(&record.identities)), record.label)
     }
 }
 
@@ -94,22 +94,30 @@ fn checked_duration(request: v1::TopRequest) -> Result<Duration, Error> {
 }
 
 pub(super) fn load_entry((name, Usage { reads, writes, bytes, events }): (String, Usage)) -> v1::LoadEntry {
-    v1::LoadEntry { name, reads, writes, bytes, events }
+    v1::LoadEntry { name, reads, writes, bytes, events, label: String::new() }
 }
 
-fn entries<K>(table: Table<K>, name: impl Fn(K) -> String) -> Vec<v1::LoadEntry> {
-    let rows =
-        table.rows.into_iter().map(|(key, usage)| (name(key), usage)).chain([(OTHER.into(), table.other)]);
-    rows.filter(|(_, usage)| *usage != Usage::default()).map(load_entry).collect()
+fn entries<K>(table: Table<K>, name_and_label: impl Fn(K) -> (String, String)) -> Vec<v1::LoadEntry> {
+    let other = ((OTHER.into(), String::new()), table.other);
+    let rows = table.rows.into_iter().map(|(key, usage)| (name_and_label(key), usage)).chain([other]);
+    rows.filter(|(_, usage)| *usage != Usage::default())
+        .map(|((name, label), usage)| v1::LoadEntry { label, ..load_entry((name, usage)) })
+        .collect()
 }
 
 /// Adds up the entries of each name, and puts those with the most requests and events first.
 fn sum(entries: impl Iterator<Item = v1::LoadEntry>) -> Vec<v1::LoadEntry> {
-    let mut sums: BTreeMap<String, Usage> = BTreeMap::new();
-    for v1::LoadEntry { name, reads, writes, bytes, events } in entries {
-        *sums.entry(name).or_default() += Usage { reads, writes, bytes, events };
+    let mut sums: BTreeMap<String, (String, Usage)> = BTreeMap::new();
+    for v1::LoadEntry { name, reads, writes, bytes, events, label } in entries {
+        let (known_label, sum) = sums.entry(name).or_default();
+        *sum += Usage { reads, writes, bytes, events };
+        // If a session has moved, only its new member knows the label.
+        if !label.is_empty() {
+            *known_label = label;
+        }
     }
-    let mut entries: Vec<v1::LoadEntry> = sums.into_iter().map(load_entry).collect();
+    let entry = |(name, (label, usage))| v1::LoadEntry { label, ..load_entry((name, usage)) };
+    let mut entries: Vec<v1::LoadEntry> = sums.into_iter().map(entry).collect();
     entries.sort_by_key(|entry| Reverse(entry.reads + entry.writes + entry.events));
     entries
 }

@@ -131,6 +131,8 @@ pub enum PeerRequest {
     Session(SessionId),
     /// Requests the usage of quotas on the recipient. Returns `Report` with a protobuf `ListQuotasResponse`.
     Quotas,
+    /// Requests the labels of sessions that have last connected to the recipient.
+    Labels(Vec<SessionId>),
 }
 
 /// The response to a [`PeerRequest`].
@@ -181,6 +183,8 @@ pub enum PeerResponse {
     Occupant(Box<crate::peers::occupant::Occupant>),
     /// Like `Touch`, but valid only if a quorum of these sets of voters confirms the leader to the requester.
     UnconfirmedTouch(TouchResponse, Vec<BTreeSet<u64>>),
+    /// The label of each requested session.
+    Labels(BTreeMap<SessionId, String>),
 }
 
 /// The leader's acknowledgement of session heartbeats.

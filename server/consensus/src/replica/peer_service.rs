@@ -163,9 +163,10 @@ impl PeerService {
             PeerRequest::Report(_) => {
                 parts.routes.call(Topic::Health, from, request).await.unwrap_or_else(|| Ok(status()))?
             }
-            PeerRequest::Digest { .. } | PeerRequest::StopIfDiverged { .. } | PeerRequest::Sessions(_) => {
-                self.route(Topic::Admin, from, request).await?
-            }
+            PeerRequest::Digest { .. }
+            | PeerRequest::StopIfDiverged { .. }
+            | PeerRequest::Sessions(_)
+            | PeerRequest::Labels(_) => self.route(Topic::Admin, from, request).await?,
             PeerRequest::Events
             | PeerRequest::Top(_)
             | PeerRequest::TeamTop(..)

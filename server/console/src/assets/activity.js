@@ -1,11 +1,11 @@
 // The Activity page: the busiest clients and paths, and a timeline of the cluster's events.
 
-import { count, field, form, formatTime, loaded, navigate, section, size, table, title } from "./common.js";
+import { clientLabel, count, field, form, formatTime, loaded, navigate, section, size, table, title } from "./common.js";
 import { denial, me } from "./account.js";
 import { read } from "./live.js";
 import { make } from "./view.js";
 
-/** @typedef {{name: string, reads: number, writes: number, bytes: number, events: number}} Load */
+/** @typedef {{name: string, label?: string, reads: number, writes: number, bytes: number, events: number}} Load */
 /** @typedef {{duration_ms: number, clients: Load[], sessions: Load[], paths: Load[], missing_members: number[]}} Top */
 /** @typedef {{time_ms: number, kind: string, message: string, reporters: number[]}} ClusterEvent */
 
@@ -56,7 +56,7 @@ function omittedNote(omitted, command) {
 function loadTable(heading, rows, top) {
   const rate = (/** @type {number} */ total) => Math.ceil((1000 * total) / top.duration_ms);
   const columns = [
-    [heading, (/** @type {Load} */ row) => make("span", { class: "user-text mono" }, row.name)],
+    [heading, (/** @type {Load} */ row) => make("span", { class: "user-text mono" }, row.name, row.label ? [" ", clientLabel(row.label)] : null)],
     ["Reads", (/** @type {Load} */ row) => count(rate(row.reads)), "number"],
     ["Writes", (/** @type {Load} */ row) => count(rate(row.writes)), "number"],
     ["Events", (/** @type {Load} */ row) => count(rate(row.events)), "number"],

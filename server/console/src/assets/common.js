@@ -101,6 +101,14 @@ export function userText(text) {
   return make("span", { class: "user-text" }, text);
 }
 
+/**
+ * Renders the label with which a client names itself, if it has one. Characters that would reorder or hide text are escaped.
+ * @param {string | null | undefined} label
+ */
+export function clientLabel(label) {
+  return label ? userText(label.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`)) : null;
+}
+
 /** Creates a button. `label` is the full description for screen readers. */
 export function button(text, act, label) {
   return make("button", { type: "button", "aria-label": label, onclick: act }, text);

@@ -1,6 +1,6 @@
 // The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
-import { chip, count, definitionList, duration, loaded, nodeLink, paged, section, sessionLink, title, userText } from "./common.js";
+import { chip, clientLabel, count, definitionList, duration, loaded, nodeLink, paged, section, sessionLink, title, userText } from "./common.js";
 import { denial } from "./account.js";
 import { read } from "./live.js";
 import { make } from "./view.js";
@@ -28,6 +28,7 @@ function lock(held, name) {
     name && make("h2", null, name),
     definitionList([
       ["Held by", make("span", null, who(holder), " ", age(holder))],
+      ["Label", clientLabel(holder.label)],
       ["Also held by", others.length > 0 && make("div", null, make("ol", { class: "queue" }, others.map(waits)), held.holders > held.queue.length && `and ${count(held.holders - held.queue.length)} more`)],
       ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
       ["Session", holder.session && sessionLink(holder.session)],
@@ -47,5 +48,5 @@ function age({ duration_ms: milliseconds, is_lower_bound: isLowerBound }) {
 }
 
 function waits(contender) {
-  return make("li", null, who(contender), " ", age(contender));
+  return make("li", null, who(contender), " ", age(contender), contender.label ? [", ", clientLabel(contender.label)] : null);
 }

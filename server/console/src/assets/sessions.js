@@ -1,6 +1,6 @@
 // The Sessions page. `#/sessions/0x1f` shows one session and its ephemeral nodes.
 
-import { button, count, definitionList, duration, formatTime, loaded, nodeLink, paged, section, sessionLink, size, table, title } from "./common.js";
+import { button, clientLabel, count, definitionList, duration, formatTime, loaded, nodeLink, paged, section, sessionLink, size, table, title } from "./common.js";
 import { denial, me } from "./account.js";
 import { ask } from "./dialog.js";
 import { change, get, read } from "./live.js";
@@ -11,6 +11,7 @@ export function sessions({ segments: [id], state }) {
   const columns = [
     ["Session", ({ id }) => sessionLink(id)],
     ["Client", ({ client, connected }) => [...client, ...(connected ? [] : ["not connected"])].join(", ")],
+    ["Label", ({ label }) => clientLabel(label)],
     ["Team", ({ team }) => team || null],
     ["Member", (session) => String(session.member), "number"],
     ["Ephemeral nodes", (session) => count(session.ephemerals), "number"],
@@ -49,7 +50,7 @@ function close(id) {
 function one(id, session) {
   const { nodes, more, load } = session;
   const all = make("a", { href: "#/sessions" }, "All sessions");
-  const client = [["Client", session.address], ["Identities", session.identities.join(", ")], ["Team", session.team]];
+  const client = [["Client", session.address], ["Label", clientLabel(session.label)], ["Identities", session.identities.join(", ")], ["Team", session.team]];
   if (session.end_reason !== null) {
     const ending = [["Ended", formatTime(session.ended_ms)], ["Reason", session.end_reason]];
     return [make("p", null, all), section(null, definitionList([...client, ...ending]))];

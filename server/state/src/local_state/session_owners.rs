@@ -63,6 +63,8 @@ pub struct SessionRecord {
     pub identities: Vec<Identity>,
     /// The source port of that connection, if it was to this member.
     pub port: Option<u16>,
+    /// The label that the client sent on that connection, if it was to this member.
+    pub label: String,
     /// The team that the session is charged to.
     pub team: Option<Arc<str>>,
     /// How the session has ended.
@@ -142,11 +144,17 @@ impl LocalState {
         owners.sessions.get(&session).map(|owned| &owned.record).or_else(ended).cloned()
     }
 
-    /// Records the source port of a session's connection to this member.
-    pub fn set_client_port(&self, session: SessionId, port: u16) {
+    /// Records the source port and the label of a session's connection to this member.
+    pub fn describe_connection(&self, session: SessionId, port: Option<u16>, label: String) {
         if let Some(owned) = self.lock().owners.sessions.get_mut(&session) {
-            owned.record.port = Some(port);
+            owned.record.port = port;
+            owned.record.label = label;
         }
+    }
+
+    /// Returns the label of a live session that has last connected to this member. Otherwise it is empty.
+    pub fn label_of(&self, session: SessionId) -> String {
+        self.lock().owners.sessions.get(&session).map(|owned| owned.record.label.clone()).unwrap_or_default()
     }
 }
 
@@ -171,7 +179,10 @@ impl SessionOwners {
             (_, Operation::ChargeSession { session }, _) => self.identify(state, *session, identities),
             (.., Ok(WriteResult::SessionOpened(attached) | WriteResult::Attached(attached))) => {
                 self.identify(state, attached.session, identities);
-                self.sessions.entry(attached.session).and_modify(|owned| owned.record.port = None);
+                if let Some(owned) = self.sessions.get_mut(&attached.session) {
+                    owned.record.port = None;
+                    owned.record.label = String::new();
+                }
             }
             _ => {}
         }
