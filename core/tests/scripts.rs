@@ -19,10 +19,12 @@ use scenario::world::{Restarts, World};
 
 /// The guarantees in docs/reference/semantics.md that have no scenario script, because the core crate alone cannot test
 /// them. Each pair is the guarantee's heading and the test file that covers it.
-const TESTED_ELSEWHERE: [(&str, &str); 6] = [
+const TESTED_ELSEWHERE: [(&str, &str); 8] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),
     ("Unknown outcomes", "client/tests/sdk/session.rs"),
+    ("Semaphores", "tests/e2e/libraries/recipes_test.py"),
+    ("Work queues", "tests/e2e/libraries/recipes_test.py"),
     ("Identities", "server/tests/members/zookeeper_protocol.rs"),
     ("ZooKeeper clients notice before their session expires", "jepsen-tests/tests/clusters/stale_member.rs"),
     ("Slow and broken links between members", "jepsen-tests/tests/clusters/stalled_links.rs"),

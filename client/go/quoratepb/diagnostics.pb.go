@@ -172,7 +172,9 @@ type LoadEntry struct {
 	// The approximate bytes of the values, lists and events that were read, written or delivered.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The number of watch events that were delivered.
-	Events        uint64 `protobuf:"varint,5,opt,name=events,proto3" json:"events,omitempty"`
+	Events uint64 `protobuf:"varint,5,opt,name=events,proto3" json:"events,omitempty"`
+	// For a session, the label that its client has sent.
+	Label         string `protobuf:"bytes,6,opt,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -240,6 +242,13 @@ func (x *LoadEntry) GetEvents() uint64 {
 		return x.Events
 	}
 	return 0
+}
+
+func (x *LoadEntry) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
 }
 
 // The request for Cluster.ListEvents.
@@ -539,7 +548,9 @@ type SessionClient struct {
 	// The time since the session's last heartbeat. Absent without a leader.
 	IdleMs *uint64 `protobuf:"varint,4,opt,name=idle_ms,json=idleMs,proto3,oneof" json:"idle_ms,omitempty"`
 	// The team that the session is charged to, if any.
-	Team          string `protobuf:"bytes,5,opt,name=team,proto3" json:"team,omitempty"`
+	Team string `protobuf:"bytes,5,opt,name=team,proto3" json:"team,omitempty"`
+	// How the client names itself, such as "billing@web-1:4711". It is not verified, and may have control characters.
+	Label         string `protobuf:"bytes,6,opt,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -605,6 +616,13 @@ func (x *SessionClient) GetIdleMs() uint64 {
 func (x *SessionClient) GetTeam() string {
 	if x != nil {
 		return x.Team
+	}
+	return ""
+}
+
+func (x *SessionClient) GetLabel() string {
+	if x != nil {
+		return x.Label
 	}
 	return ""
 }
@@ -1522,13 +1540,14 @@ const file_quorate_v1_diagnostics_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x03(\v2\x15.quorate.v1.LoadEntryR\aclients\x12+\n" +
 	"\x05paths\x18\x03 \x03(\v2\x15.quorate.v1.LoadEntryR\x05paths\x12'\n" +
 	"\x0fmissing_members\x18\x04 \x03(\x04R\x0emissingMembers\x121\n" +
-	"\bsessions\x18\x05 \x03(\v2\x15.quorate.v1.LoadEntryR\bsessions\"{\n" +
+	"\bsessions\x18\x05 \x03(\v2\x15.quorate.v1.LoadEntryR\bsessions\"\x91\x01\n" +
 	"\tLoadEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05reads\x18\x02 \x01(\x04R\x05reads\x12\x16\n" +
 	"\x06writes\x18\x03 \x01(\x04R\x06writes\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x16\n" +
-	"\x06events\x18\x05 \x01(\x04R\x06events\"\x13\n" +
+	"\x06events\x18\x05 \x01(\x04R\x06events\x12\x14\n" +
+	"\x05label\x18\x06 \x01(\tR\x05label\"\x13\n" +
 	"\x11ListEventsRequest\"o\n" +
 	"\x12ListEventsResponse\x120\n" +
 	"\x06events\x18\x01 \x03(\v2\x18.quorate.v1.ClusterEventR\x06events\x12'\n" +
@@ -1548,7 +1567,7 @@ const file_quorate_v1_diagnostics_proto_rawDesc = "" +
 	"\vsession_ids\x18\x01 \x03(\x04R\n" +
 	"sessionIds\"O\n" +
 	"\x18DescribeSessionsResponse\x123\n" +
-	"\aclients\x18\x01 \x03(\v2\x19.quorate.v1.SessionClientR\aclients\"\xaa\x01\n" +
+	"\aclients\x18\x01 \x03(\v2\x19.quorate.v1.SessionClientR\aclients\"\xc0\x01\n" +
 	"\rSessionClient\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1e\n" +
 	"\n" +
@@ -1556,7 +1575,8 @@ const file_quorate_v1_diagnostics_proto_rawDesc = "" +
 	"identities\x12!\n" +
 	"\fis_connected\x18\x03 \x01(\bR\visConnected\x12\x1c\n" +
 	"\aidle_ms\x18\x04 \x01(\x04H\x00R\x06idleMs\x88\x01\x01\x12\x12\n" +
-	"\x04team\x18\x05 \x01(\tR\x04teamB\n" +
+	"\x04team\x18\x05 \x01(\tR\x04team\x12\x14\n" +
+	"\x05label\x18\x06 \x01(\tR\x05labelB\n" +
 	"\n" +
 	"\b_idle_ms\"2\n" +
 	"\x11GetSessionRequest\x12\x1d\n" +

@@ -601,7 +601,8 @@ type ExtendRequest struct {
 	// The lease that Acquire or Campaign returned.
 	Lease *Lease `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	// How long a stale member waits to recover before it fails the call; at most 10 s. If this is present, the client
-	// changes members by itself, so the member sends no GOAWAY on this connection while it is stale.
+	// changes members by itself, so the member sends no GOAWAY on this connection while it is stale. Without
+	// `lease.path`, such a call succeeds even if the session holds nothing.
 	WaitMs        *uint32 `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

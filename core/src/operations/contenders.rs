@@ -1,6 +1,7 @@
 //! Finds the holders in a lock's queue, from the marks that the known recipes leave on their contenders.
 
 use super::command::queue_number;
+use crate::error::Error;
 
 /// The data of a reader's node in the SDK's read-write lock.
 pub const READER: &[u8] = b"r";
@@ -35,7 +36,7 @@ impl LockKind {
     }
 }
 
-/// Returns the data with which a semaphore's contender shows the number of permits to operators.
+/// Returns the data of a semaphore's contender.
 pub fn semaphore_data(permits: usize) -> String {
     format!("{PERMITS}{permits}")
 }
@@ -54,16 +55,66 @@ pub fn is_reader(name: &str, data: &[u8]) -> bool {
     data == READER || READER_MARKERS.iter().any(|marker| name.contains(marker))
 }
 
+/// Returns the number of permits in a contender's data, if the contender is a semaphore's.
+fn permits_in(data: &[u8]) -> Option<usize> {
+    str::from_utf8(data).ok()?.strip_prefix(PERMITS)?.parse().ok()
+}
+
+/// Checks that a semaphore with these `permits` agrees with the data of the `first` contender at `path`.
+///
+/// # Errors
+/// `BadArguments` if the first contender has another limit.
+pub fn check_permits(path: &str, permits: usize, first: &[u8]) -> Result<(), Error> {
+    let holder = match permits_in(first) {
+        Some(used) if used == permits => return Ok(()),
+        Some(used) => format!("a semaphore whose holders use {used}"),
+        // A lock admits one holder too.
+        None if permits == 1 => return Ok(()),
+        None => "a lock".to_owned(),
+    };
+    Err(Error::bad_arguments(format!("permits: is {permits}, but {path} is in use as {holder}")))
+}
+
 /// Returns the kind of a lock and the number of its holders. `queue` has each contender's name and data, in order.
-pub fn holders<'a>(queue: impl ExactSizeIterator<Item = (&'a str, &'a [u8])>) -> (LockKind, usize) {
-    let (length, mut queue) = (queue.len(), queue.peekable());
-    let permits = |data| str::from_utf8(data).ok()?.strip_prefix(PERMITS)?.parse::<usize>().ok();
-    if let Some(permits) = queue.peek().and_then(|(_, data)| permits(*data)) {
-        return (LockKind::Semaphore, permits.clamp(1, length));
+pub fn holders<'a>(queue: impl Iterator<Item = (&'a str, &'a [u8])>) -> (LockKind, usize) {
+    let mut queue = queue.peekable();
+    let Some((name, data)) = queue.peek().copied() else { return (LockKind::Exclusive, 0) };
+    if permits_in(data).is_some() {
+        // Each contender counts with its own number, because the libraries of 0.9.1 do not compare them.
+        let has_permit = |(ahead, (_, data)): &(usize, (&str, &[u8]))| permits_in(data) > Some(*ahead);
+        return (LockKind::Semaphore, queue.enumerate().take_while(has_permit).count().max(1));
     }
-    match queue.take_while(|(name, data)| is_reader(name, data)).count() {
-        0 => (LockKind::Exclusive, length.min(1)),
-        readers => (LockKind::Shared, readers),
+    if is_reader(name, data) {
+        return (LockKind::Shared, queue.take_while(|(name, data)| is_reader(name, data)).count());
+    }
+    (LockKind::Exclusive, 1)
+}
+
+/// How a contender shares its lock with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// With other readers.
+    Reader,
+    /// With the other holders of a semaphore that has this many permits.
+    Permits(usize),
+}
+
+impl Sharing {
+    /// Returns the data that marks such a contender.
+    pub fn data(self) -> Vec<u8> {
+        match self {
+            Sharing::Reader => READER.into(),
+            Sharing::Permits(permits) => semaphore_data(permits).into(),
+        }
+    }
+
+    /// Returns whether the contender at `position` in the queue, counted from 0, keeps a later one of this kind
+    /// waiting. So all holders of a semaphore have the same number of permits.
+    pub fn waits_for(self, position: usize, name: &str, data: &[u8]) -> bool {
+        match self {
+            Sharing::Reader => !is_reader(name, data),
+            Sharing::Permits(permits) => position + 1 >= permits || permits_in(data) != Some(permits),
+        }
     }
 }
 

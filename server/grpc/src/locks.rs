@@ -58,11 +58,11 @@ impl v1::locks_server::Locks for LocksService {
             self.context.coordinator.availability().wait_for_recovery(wait).await;
         }
         let wire = request.get_ref().lease.as_ref();
-        let extended = self
-            .context
-            .discovery
-            .extend(lease(&self.context, wire, &[])?, wire.map_or("", |lease| &lease.path))
-            .await;
+        let lease = lease(&self.context, wire, &[])?;
+        let extended = match (wire.map_or("", |lease| &lease.path), request.get_ref().wait_ms) {
+            ("", Some(_)) => lease.keep_alive().await,
+            (path, _) => self.context.discovery.extend(lease, path).await,
+        };
         // This call has one error for every loss, whereas `Registry.Heartbeat` reports a removal as such.
         let ttl_ms = extended.map_err(|error| match error.kind {
             ErrorKind::NoNode => to_status(Error { kind: ErrorKind::SessionExpired, ..error }),

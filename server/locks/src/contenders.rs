@@ -135,7 +135,7 @@ impl CallerSession<'_> {
         let reserved = self.locks.0.reserved;
         if path == "/" || path.starts_with(reserved) {
             return Err(Error::bad_arguments(format!(
-                "path: a lock cannot be the root, or lie in {reserved}"
+                "path: a lock or queue cannot be the root, or lie in {reserved}"
             )));
         }
         Ok(())

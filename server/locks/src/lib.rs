@@ -1,4 +1,5 @@
-//! Grants locks, and keeps ephemeral nodes for clients. It knows no services: registrations and shards build on it.
+//! Grants locks and the items of work queues, and keeps ephemeral nodes for clients. It knows no services:
+//! registrations and shards build on it.
 //!
 //! A lock is a queue of `contenders`, and the first of them holds it. A client with a session stream sends [`claims`],
 //! and `claims/lock.rs` grants its lock. A caller without a stream has a *lease*: a session that its unary calls renew.
@@ -18,6 +19,7 @@ pub mod claims;
 mod committer;
 mod contenders;
 mod grants;
+mod line;
 mod queues;
 mod sessions;
 
@@ -26,6 +28,7 @@ use std::time::Duration;
 
 use quorate_coordination::Coordinator;
 use quorate_core::tree::znode::Stat;
+use quorate_runtime::weak_table::WeakTable;
 use tokio::time::Instant;
 
 pub use self::caller::CallerSession;
@@ -35,6 +38,7 @@ pub use self::contenders::{ANY_VERSION, deletion, exists, lost};
 pub use self::grants::{Granted, IfDeleted, NewLease, Wait};
 pub use self::sessions::{LeaseKey, LeaseSessions, SessionGuard, Veto};
 
+use self::claims::WorkQueue;
 use self::queues::LockQueues;
 
 /// The warning during a [`CallerSession::restore_delay`].
@@ -55,6 +59,7 @@ struct Parts {
     coordinator: Coordinator,
     sessions: LeaseSessions,
     queues: LockQueues,
+    work_queues: WeakTable<String, WorkQueue>,
     reserved: &'static str,
 }
 
@@ -65,6 +70,7 @@ impl Locks {
         Locks(Arc::new(Parts {
             sessions: LeaseSessions::new(coordinator.clone(), veto),
             queues: LockQueues::default(),
+            work_queues: WeakTable::default(),
             reserved,
             coordinator,
         }))

@@ -11,7 +11,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::CONTENDER;
-use quorate_core::operations::contenders;
+use quorate_core::operations::contenders::{self, Sharing};
 use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::state::{Caller, State};
@@ -19,6 +19,7 @@ use quorate_core::tree::path::join;
 use quorate_runtime::weak_table::WeakTable;
 
 use super::contenders::Contender;
+use super::line::Line;
 
 /// How many numbers below its own a new waiter tries before it lists the whole queue.
 const NEIGHBOURS: u32 = 16;
@@ -28,7 +29,11 @@ const NEIGHBOURS: u32 = 16;
 pub(crate) struct LockQueues(WeakTable<String, LockQueue>);
 
 #[derive(Debug, Default)]
-pub(super) struct LockQueue(Mutex<Listing>);
+pub(super) struct LockQueue {
+    listing: Mutex<Listing>,
+    /// The readers and semaphore's contenders that wait. They get their turns in order, so only the first watches the queue.
+    pub(super) sharers: Line,
+}
 
 #[derive(Debug, Default)]
 struct Listing {
@@ -50,7 +55,7 @@ impl LockQueue {
         if state.child_count(&own.lock) <= 1 {
             return Ok(None);
         }
-        let mut listing = self.0.lock();
+        let mut listing = self.listing.lock();
         // A listing from before `own` joined may lack its predecessor.
         if listing.zxid < own.token {
             let numbers = (own.number.saturating_sub(NEIGHBOURS)..own.number).rev();
@@ -70,9 +75,52 @@ impl LockQueue {
         }
         Ok(None)
     }
+
+    /// Returns no path if `own` holds the lock that it shares. Otherwise one of the returned contenders must leave first.
+    pub(super) fn blockers(
+        &self,
+        state: &State,
+        own: &Contender,
+        sharing: Sharing,
+    ) -> Result<Vec<String>, Error> {
+        let mut listing = self.listing.lock();
+        // An outdated listing still has the front of the queue, which suffices to show that `own` must wait.
+        let blockers = listing.blockers(state, own, sharing)?;
+        if !blockers.is_empty() || listing.zxid >= own.token {
+            return Ok(blockers);
+        }
+        *listing = Listing::read(state, &own.lock)?;
+        listing.blockers(state, own, sharing)
+    }
 }
 
 impl Listing {
+    fn blockers(&mut self, state: &State, own: &Contender, sharing: Sharing) -> Result<Vec<String>, Error> {
+        let mut front = Vec::new();
+        let mut departed = Vec::new();
+        let mut must_wait = false;
+        for earlier @ (_, name) in self.contenders.range(..(own.number, String::new())) {
+            let path = join(&own.lock, name);
+            let Some((_, data)) = state.peek(&path) else {
+                departed.push(earlier.clone());
+                continue;
+            };
+            let data = data.unwrap_or_default();
+            if let (Sharing::Permits(permits), true) = (sharing, front.is_empty()) {
+                contenders::check_permits(&own.lock, permits, data)?;
+            }
+            must_wait = sharing.waits_for(front.len(), name, data);
+            front.push(path);
+            if must_wait {
+                break;
+            }
+        }
+        for contender in &departed {
+            self.contenders.remove(contender);
+        }
+        Ok(if must_wait { front } else { Vec::new() })
+    }
+
     fn read(state: &State, lock: &str) -> Result<Listing, Error> {
         let superuser = Caller { identities: &[Identity::superuser()], session: None };
         let children =

@@ -96,9 +96,9 @@ func (Claim_Intent) EnumDescriptor() ([]byte, []int) {
 type Notice_State int32
 
 const (
-	// The contender is in the lock's queue.
+	// The contender is in the lock's queue, or the work queue has no free item.
 	Notice_STATE_WAITING Notice_State = 0
-	// The session holds the lock, the node or the registration.
+	// The session holds the lock, the item, the node or the registration.
 	Notice_STATE_HELD Notice_State = 1
 	// The client has lacked a right for a session timeout. It must stop, and then release the claim.
 	Notice_STATE_REVOKED Notice_State = 2
@@ -146,7 +146,7 @@ func (x Notice_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Notice_State.Descriptor instead.
 func (Notice_State) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_v1_session_proto_rawDescGZIP(), []int{14, 0}
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{15, 0}
 }
 
 // A frame from a client. It batches all requests that were queued when it was sent.
@@ -251,7 +251,12 @@ type Connect struct {
 	// none.
 	WithClaims bool `protobuf:"varint,5,opt,name=with_claims,json=withClaims,proto3" json:"with_claims,omitempty"`
 	// The events of watches that set `with_value` carry values of any size.
-	WholeValues   bool `protobuf:"varint,6,opt,name=whole_values,json=wholeValues,proto3" json:"whole_values,omitempty"`
+	WholeValues bool `protobuf:"varint,6,opt,name=whole_values,json=wholeValues,proto3" json:"whole_values,omitempty"`
+	// Names the client to operators, in at most 256 bytes. The libraries send `program@host:pid` by default.
+	Label string `protobuf:"bytes,7,opt,name=label,proto3" json:"label,omitempty"`
+	// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. It may
+	// make claims, in a session that otherwise behaves as one without `with_claims`, which implies this field.
+	OwnFailover   bool `protobuf:"varint,8,opt,name=own_failover,json=ownFailover,proto3" json:"own_failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -324,6 +329,20 @@ func (x *Connect) GetWithClaims() bool {
 func (x *Connect) GetWholeValues() bool {
 	if x != nil {
 		return x.WholeValues
+	}
+	return false
+}
+
+func (x *Connect) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *Connect) GetOwnFailover() bool {
+	if x != nil {
+		return x.OwnFailover
 	}
 	return false
 }
@@ -1474,7 +1493,7 @@ func (x *HeartbeatAnswer) GetDeliveredThrough() *quoratepb.Position {
 	return nil
 }
 
-// Asks the member to keep a lock, an ephemeral node or a registration for the session.
+// Asks the member to keep a lock, an item of a work queue, an ephemeral node or a registration for the session.
 type Claim struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Exactly one of these fields is set.
@@ -1484,6 +1503,7 @@ type Claim struct {
 	//	*Claim_Lock
 	//	*Claim_Node
 	//	*Claim_Instance
+	//	*Claim_Item
 	Subject isClaim_Subject `protobuf_oneof:"subject"`
 	// The intent, which can only move towards INTENT_RELEASE.
 	Intent Claim_Intent `protobuf:"varint,4,opt,name=intent,proto3,enum=quorate.v1.Claim_Intent" json:"intent,omitempty"`
@@ -1563,6 +1583,15 @@ func (x *Claim) GetInstance() *InstanceClaim {
 	return nil
 }
 
+func (x *Claim) GetItem() *ItemClaim {
+	if x != nil {
+		if x, ok := x.Subject.(*Claim_Item); ok {
+			return x.Item
+		}
+	}
+	return nil
+}
+
 func (x *Claim) GetIntent() Claim_Intent {
 	if x != nil {
 		return x.Intent
@@ -1617,11 +1646,18 @@ type Claim_Instance struct {
 	Instance *InstanceClaim `protobuf:"bytes,3,opt,name=instance,proto3,oneof"`
 }
 
+type Claim_Item struct {
+	// The next item of a work queue.
+	Item *ItemClaim `protobuf:"bytes,9,opt,name=item,proto3,oneof"`
+}
+
 func (*Claim_Lock) isClaim_Subject() {}
 
 func (*Claim_Node) isClaim_Subject() {}
 
 func (*Claim_Instance) isClaim_Subject() {}
+
+func (*Claim_Item) isClaim_Subject() {}
 
 // A place in the queue of a lock. One session can have several in the same queue.
 type LockClaim struct {
@@ -1631,7 +1667,12 @@ type LockClaim struct {
 	// The data of the contender's node, which other clients can see; absent means null.
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof" json:"data,omitempty"`
 	// End the claim with ERROR_KIND_NODE_EXISTS instead of waiting for another holder.
-	NoWait        bool `protobuf:"varint,3,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	NoWait bool `protobuf:"varint,3,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	// Share the lock with other readers. The member sets the data.
+	Reader bool `protobuf:"varint,4,opt,name=reader,proto3" json:"reader,omitempty"`
+	// Above 0, the lock is a semaphore with this many permits, and the member sets the data. If its holders use another
+	// number, the claim ends with ERROR_KIND_BAD_ARGUMENTS.
+	Permits       uint32 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1687,6 +1728,66 @@ func (x *LockClaim) GetNoWait() bool {
 	return false
 }
 
+func (x *LockClaim) GetReader() bool {
+	if x != nil {
+		return x.Reader
+	}
+	return false
+}
+
+func (x *LockClaim) GetPermits() uint32 {
+	if x != nil {
+		return x.Permits
+	}
+	return 0
+}
+
+// Waits for an item of a work queue, and keeps other consumers from it. The claim's node is a child of the item.
+type ItemClaim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue's node, which need not exist yet.
+	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ItemClaim) Reset() {
+	*x = ItemClaim{}
+	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ItemClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ItemClaim) ProtoMessage() {}
+
+func (x *ItemClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ItemClaim.ProtoReflect.Descriptor instead.
+func (*ItemClaim) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ItemClaim) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
 // A registration, as by Registry.Register with `resume`. The fields about shards are those of Shards.Renew.
 type InstanceClaim struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1714,7 +1815,7 @@ type InstanceClaim struct {
 
 func (x *InstanceClaim) Reset() {
 	*x = InstanceClaim{}
-	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	mi := &file_quorate_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1827,7 @@ func (x *InstanceClaim) String() string {
 func (*InstanceClaim) ProtoMessage() {}
 
 func (x *InstanceClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	mi := &file_quorate_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1840,7 @@ func (x *InstanceClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceClaim.ProtoReflect.Descriptor instead.
 func (*InstanceClaim) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *InstanceClaim) GetNamespace() string {
@@ -1812,7 +1913,7 @@ type Notice struct {
 	Xid uint64 `protobuf:"varint,1,opt,name=xid,proto3" json:"xid,omitempty"`
 	// The state.
 	State Notice_State `protobuf:"varint,2,opt,name=state,proto3,enum=quorate.v1.Notice_State" json:"state,omitempty"`
-	// The claim's node: the contender, the ephemeral node or the instance. Empty if none was created.
+	// The claim's node: the contender, the item's delivery, the ephemeral node or the instance. Empty if none was created.
 	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
 	// The zxid that created this node, which is a lock's fencing token.
 	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
@@ -1830,7 +1931,7 @@ type Notice struct {
 
 func (x *Notice) Reset() {
 	*x = Notice{}
-	mi := &file_quorate_v1_session_proto_msgTypes[14]
+	mi := &file_quorate_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +1943,7 @@ func (x *Notice) String() string {
 func (*Notice) ProtoMessage() {}
 
 func (x *Notice) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_session_proto_msgTypes[14]
+	mi := &file_quorate_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +1956,7 @@ func (x *Notice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notice.ProtoReflect.Descriptor instead.
 func (*Notice) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Notice) GetXid() uint64 {
@@ -1925,7 +2026,7 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\brequests\x18\x02 \x03(\v2\x13.quorate.v1.RequestR\brequests\x123\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x15.quorate.v1.HeartbeatR\theartbeat\x12\"\n" +
 	"\facknowledged\x18\x04 \x01(\x04R\facknowledged\x12\x18\n" +
-	"\areceipt\x18\x05 \x01(\bR\areceipt\"\xff\x01\n" +
+	"\areceipt\x18\x05 \x01(\bR\areceipt\"\xb8\x02\n" +
 	"\aConnect\x121\n" +
 	"\x06resume\x18\x01 \x01(\v2\x19.quorate.v1.ResumeSessionR\x06resume\x12\x1d\n" +
 	"\n" +
@@ -1934,7 +2035,9 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\vcredentials\x18\x04 \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\x12\x1f\n" +
 	"\vwith_claims\x18\x05 \x01(\bR\n" +
 	"withClaims\x12!\n" +
-	"\fwhole_values\x18\x06 \x01(\bR\vwholeValues\"J\n" +
+	"\fwhole_values\x18\x06 \x01(\bR\vwholeValues\x12\x14\n" +
+	"\x05label\x18\a \x01(\tR\x05label\x12!\n" +
+	"\fown_failover\x18\b \x01(\bR\vownFailover\"J\n" +
 	"\rResumeSession\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x1a\n" +
@@ -2013,11 +2116,12 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\x0fHeartbeatAnswer\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
 	"\x04zxid\x18\x02 \x01(\x04R\x04zxid\x12A\n" +
-	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough\"\xef\x02\n" +
+	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough\"\x9c\x03\n" +
 	"\x05Claim\x12+\n" +
 	"\x04lock\x18\x01 \x01(\v2\x15.quorate.v1.LockClaimH\x00R\x04lock\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x12.quorate.v1.CreateH\x00R\x04node\x127\n" +
-	"\binstance\x18\x03 \x01(\v2\x19.quorate.v1.InstanceClaimH\x00R\binstance\x120\n" +
+	"\binstance\x18\x03 \x01(\v2\x19.quorate.v1.InstanceClaimH\x00R\binstance\x12+\n" +
+	"\x04item\x18\t \x01(\v2\x15.quorate.v1.ItemClaimH\x00R\x04item\x120\n" +
 	"\x06intent\x18\x04 \x01(\x0e2\x18.quorate.v1.Claim.IntentR\x06intent\x12\x16\n" +
 	"\x06resent\x18\x05 \x01(\bR\x06resent\x12\x12\n" +
 	"\x04path\x18\x06 \x01(\tR\x04path\x12\x14\n" +
@@ -2027,12 +2131,16 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\vINTENT_HOLD\x10\x00\x12\x10\n" +
 	"\fINTENT_LEAVE\x10\x01\x12\x12\n" +
 	"\x0eINTENT_RELEASE\x10\x02B\t\n" +
-	"\asubject\"Z\n" +
+	"\asubject\"\x8c\x01\n" +
 	"\tLockClaim\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x17\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x88\x01\x01\x12\x17\n" +
-	"\ano_wait\x18\x03 \x01(\bR\x06noWaitB\a\n" +
-	"\x05_data\"\xad\x03\n" +
+	"\ano_wait\x18\x03 \x01(\bR\x06noWait\x12\x16\n" +
+	"\x06reader\x18\x04 \x01(\bR\x06reader\x12\x18\n" +
+	"\apermits\x18\x05 \x01(\rR\apermitsB\a\n" +
+	"\x05_data\"!\n" +
+	"\tItemClaim\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\"\xad\x03\n" +
 	"\rInstanceClaim\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x120\n" +
@@ -2075,7 +2183,7 @@ func file_quorate_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_quorate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_quorate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quorate_v1_session_proto_goTypes = []any{
 	(Claim_Intent)(0),                  // 0: quorate.v1.Claim.Intent
 	(Notice_State)(0),                  // 1: quorate.v1.Notice.State
@@ -2092,100 +2200,102 @@ var file_quorate_v1_session_proto_goTypes = []any{
 	(*HeartbeatAnswer)(nil),            // 12: quorate.v1.HeartbeatAnswer
 	(*Claim)(nil),                      // 13: quorate.v1.Claim
 	(*LockClaim)(nil),                  // 14: quorate.v1.LockClaim
-	(*InstanceClaim)(nil),              // 15: quorate.v1.InstanceClaim
-	(*Notice)(nil),                     // 16: quorate.v1.Notice
-	(*quoratepb.Credential)(nil),       // 17: quorate.v1.Credential
-	(*quoratepb.Consistency)(nil),      // 18: quorate.v1.Consistency
-	(*quoratepb.Create)(nil),           // 19: quorate.v1.Create
-	(*quoratepb.Delete)(nil),           // 20: quorate.v1.Delete
-	(*quoratepb.DeleteRecursive)(nil),  // 21: quorate.v1.DeleteRecursive
-	(*quoratepb.SetData)(nil),          // 22: quorate.v1.SetData
-	(*quoratepb.SetAcl)(nil),           // 23: quorate.v1.SetAcl
-	(*quoratepb.Multi)(nil),            // 24: quorate.v1.Multi
-	(*quoratepb.Get)(nil),              // 25: quorate.v1.Get
-	(*quoratepb.Exists)(nil),           // 26: quorate.v1.Exists
-	(*quoratepb.GetAcl)(nil),           // 27: quorate.v1.GetAcl
-	(*quoratepb.List)(nil),             // 28: quorate.v1.List
-	(*quoratepb.Ephemerals)(nil),       // 29: quorate.v1.Ephemerals
-	(*quoratepb.CountDescendants)(nil), // 30: quorate.v1.CountDescendants
-	(*quoratepb.MultiRead)(nil),        // 31: quorate.v1.MultiRead
-	(*quoratepb.WhoAmI)(nil),           // 32: quorate.v1.WhoAmI
-	(*quoratepb.Sync)(nil),             // 33: quorate.v1.Sync
-	(*quoratepb.ReadSessions)(nil),     // 34: quorate.v1.ReadSessions
-	(*quoratepb.AddWatch)(nil),         // 35: quorate.v1.AddWatch
-	(*quoratepb.RemoveWatch)(nil),      // 36: quorate.v1.RemoveWatch
-	(*quoratepb.CheckWatch)(nil),       // 37: quorate.v1.CheckWatch
-	(*quoratepb.ErrorDetail)(nil),      // 38: quorate.v1.ErrorDetail
-	(*quoratepb.WatchEvent)(nil),       // 39: quorate.v1.WatchEvent
-	(*quoratepb.WriteResult)(nil),      // 40: quorate.v1.WriteResult
-	(*quoratepb.ReadResult)(nil),       // 41: quorate.v1.ReadResult
-	(*quoratepb.Position)(nil),         // 42: quorate.v1.Position
-	(*quoratepb.Instance)(nil),         // 43: quorate.v1.Instance
-	(*quoratepb.Adjustments)(nil),      // 44: quorate.v1.Adjustments
-	(quoratepb.ShardPlacement)(0),      // 45: quorate.v1.ShardPlacement
-	(*quoratepb.ShardGrant)(nil),       // 46: quorate.v1.ShardGrant
+	(*ItemClaim)(nil),                  // 15: quorate.v1.ItemClaim
+	(*InstanceClaim)(nil),              // 16: quorate.v1.InstanceClaim
+	(*Notice)(nil),                     // 17: quorate.v1.Notice
+	(*quoratepb.Credential)(nil),       // 18: quorate.v1.Credential
+	(*quoratepb.Consistency)(nil),      // 19: quorate.v1.Consistency
+	(*quoratepb.Create)(nil),           // 20: quorate.v1.Create
+	(*quoratepb.Delete)(nil),           // 21: quorate.v1.Delete
+	(*quoratepb.DeleteRecursive)(nil),  // 22: quorate.v1.DeleteRecursive
+	(*quoratepb.SetData)(nil),          // 23: quorate.v1.SetData
+	(*quoratepb.SetAcl)(nil),           // 24: quorate.v1.SetAcl
+	(*quoratepb.Multi)(nil),            // 25: quorate.v1.Multi
+	(*quoratepb.Get)(nil),              // 26: quorate.v1.Get
+	(*quoratepb.Exists)(nil),           // 27: quorate.v1.Exists
+	(*quoratepb.GetAcl)(nil),           // 28: quorate.v1.GetAcl
+	(*quoratepb.List)(nil),             // 29: quorate.v1.List
+	(*quoratepb.Ephemerals)(nil),       // 30: quorate.v1.Ephemerals
+	(*quoratepb.CountDescendants)(nil), // 31: quorate.v1.CountDescendants
+	(*quoratepb.MultiRead)(nil),        // 32: quorate.v1.MultiRead
+	(*quoratepb.WhoAmI)(nil),           // 33: quorate.v1.WhoAmI
+	(*quoratepb.Sync)(nil),             // 34: quorate.v1.Sync
+	(*quoratepb.ReadSessions)(nil),     // 35: quorate.v1.ReadSessions
+	(*quoratepb.AddWatch)(nil),         // 36: quorate.v1.AddWatch
+	(*quoratepb.RemoveWatch)(nil),      // 37: quorate.v1.RemoveWatch
+	(*quoratepb.CheckWatch)(nil),       // 38: quorate.v1.CheckWatch
+	(*quoratepb.ErrorDetail)(nil),      // 39: quorate.v1.ErrorDetail
+	(*quoratepb.WatchEvent)(nil),       // 40: quorate.v1.WatchEvent
+	(*quoratepb.WriteResult)(nil),      // 41: quorate.v1.WriteResult
+	(*quoratepb.ReadResult)(nil),       // 42: quorate.v1.ReadResult
+	(*quoratepb.Position)(nil),         // 43: quorate.v1.Position
+	(*quoratepb.Instance)(nil),         // 44: quorate.v1.Instance
+	(*quoratepb.Adjustments)(nil),      // 45: quorate.v1.Adjustments
+	(quoratepb.ShardPlacement)(0),      // 46: quorate.v1.ShardPlacement
+	(*quoratepb.ShardGrant)(nil),       // 47: quorate.v1.ShardGrant
 }
 var file_quorate_v1_session_proto_depIdxs = []int32{
 	3,  // 0: quorate.v1.ClientFrame.connect:type_name -> quorate.v1.Connect
 	5,  // 1: quorate.v1.ClientFrame.requests:type_name -> quorate.v1.Request
 	7,  // 2: quorate.v1.ClientFrame.heartbeat:type_name -> quorate.v1.Heartbeat
 	4,  // 3: quorate.v1.Connect.resume:type_name -> quorate.v1.ResumeSession
-	17, // 4: quorate.v1.Connect.credentials:type_name -> quorate.v1.Credential
-	18, // 5: quorate.v1.Request.consistency:type_name -> quorate.v1.Consistency
-	19, // 6: quorate.v1.Request.create:type_name -> quorate.v1.Create
-	20, // 7: quorate.v1.Request.delete:type_name -> quorate.v1.Delete
-	21, // 8: quorate.v1.Request.delete_recursive:type_name -> quorate.v1.DeleteRecursive
-	22, // 9: quorate.v1.Request.set_data:type_name -> quorate.v1.SetData
-	23, // 10: quorate.v1.Request.set_acl:type_name -> quorate.v1.SetAcl
-	24, // 11: quorate.v1.Request.multi:type_name -> quorate.v1.Multi
+	18, // 4: quorate.v1.Connect.credentials:type_name -> quorate.v1.Credential
+	19, // 5: quorate.v1.Request.consistency:type_name -> quorate.v1.Consistency
+	20, // 6: quorate.v1.Request.create:type_name -> quorate.v1.Create
+	21, // 7: quorate.v1.Request.delete:type_name -> quorate.v1.Delete
+	22, // 8: quorate.v1.Request.delete_recursive:type_name -> quorate.v1.DeleteRecursive
+	23, // 9: quorate.v1.Request.set_data:type_name -> quorate.v1.SetData
+	24, // 10: quorate.v1.Request.set_acl:type_name -> quorate.v1.SetAcl
+	25, // 11: quorate.v1.Request.multi:type_name -> quorate.v1.Multi
 	6,  // 12: quorate.v1.Request.close_session:type_name -> quorate.v1.CloseSession
-	25, // 13: quorate.v1.Request.get:type_name -> quorate.v1.Get
-	26, // 14: quorate.v1.Request.exists:type_name -> quorate.v1.Exists
-	27, // 15: quorate.v1.Request.get_acl:type_name -> quorate.v1.GetAcl
-	28, // 16: quorate.v1.Request.list:type_name -> quorate.v1.List
-	29, // 17: quorate.v1.Request.ephemerals:type_name -> quorate.v1.Ephemerals
-	30, // 18: quorate.v1.Request.count_descendants:type_name -> quorate.v1.CountDescendants
-	31, // 19: quorate.v1.Request.multi_read:type_name -> quorate.v1.MultiRead
-	32, // 20: quorate.v1.Request.who_am_i:type_name -> quorate.v1.WhoAmI
-	33, // 21: quorate.v1.Request.sync:type_name -> quorate.v1.Sync
-	34, // 22: quorate.v1.Request.read_sessions:type_name -> quorate.v1.ReadSessions
-	35, // 23: quorate.v1.Request.add_watch:type_name -> quorate.v1.AddWatch
-	36, // 24: quorate.v1.Request.remove_watch:type_name -> quorate.v1.RemoveWatch
-	37, // 25: quorate.v1.Request.check_watch:type_name -> quorate.v1.CheckWatch
-	17, // 26: quorate.v1.Request.auth:type_name -> quorate.v1.Credential
+	26, // 13: quorate.v1.Request.get:type_name -> quorate.v1.Get
+	27, // 14: quorate.v1.Request.exists:type_name -> quorate.v1.Exists
+	28, // 15: quorate.v1.Request.get_acl:type_name -> quorate.v1.GetAcl
+	29, // 16: quorate.v1.Request.list:type_name -> quorate.v1.List
+	30, // 17: quorate.v1.Request.ephemerals:type_name -> quorate.v1.Ephemerals
+	31, // 18: quorate.v1.Request.count_descendants:type_name -> quorate.v1.CountDescendants
+	32, // 19: quorate.v1.Request.multi_read:type_name -> quorate.v1.MultiRead
+	33, // 20: quorate.v1.Request.who_am_i:type_name -> quorate.v1.WhoAmI
+	34, // 21: quorate.v1.Request.sync:type_name -> quorate.v1.Sync
+	35, // 22: quorate.v1.Request.read_sessions:type_name -> quorate.v1.ReadSessions
+	36, // 23: quorate.v1.Request.add_watch:type_name -> quorate.v1.AddWatch
+	37, // 24: quorate.v1.Request.remove_watch:type_name -> quorate.v1.RemoveWatch
+	38, // 25: quorate.v1.Request.check_watch:type_name -> quorate.v1.CheckWatch
+	18, // 26: quorate.v1.Request.auth:type_name -> quorate.v1.Credential
 	13, // 27: quorate.v1.Request.claim:type_name -> quorate.v1.Claim
 	9,  // 28: quorate.v1.ServerFrame.connected:type_name -> quorate.v1.Connected
-	38, // 29: quorate.v1.ServerFrame.refused:type_name -> quorate.v1.ErrorDetail
+	39, // 29: quorate.v1.ServerFrame.refused:type_name -> quorate.v1.ErrorDetail
 	10, // 30: quorate.v1.ServerFrame.messages:type_name -> quorate.v1.ServerMessage
-	16, // 31: quorate.v1.ServerFrame.notices:type_name -> quorate.v1.Notice
-	38, // 32: quorate.v1.Connected.read_only:type_name -> quorate.v1.ErrorDetail
+	17, // 31: quorate.v1.ServerFrame.notices:type_name -> quorate.v1.Notice
+	39, // 32: quorate.v1.Connected.read_only:type_name -> quorate.v1.ErrorDetail
 	11, // 33: quorate.v1.ServerMessage.reply:type_name -> quorate.v1.Reply
-	39, // 34: quorate.v1.ServerMessage.event:type_name -> quorate.v1.WatchEvent
+	40, // 34: quorate.v1.ServerMessage.event:type_name -> quorate.v1.WatchEvent
 	12, // 35: quorate.v1.ServerMessage.heartbeat:type_name -> quorate.v1.HeartbeatAnswer
-	40, // 36: quorate.v1.Reply.write:type_name -> quorate.v1.WriteResult
-	41, // 37: quorate.v1.Reply.read:type_name -> quorate.v1.ReadResult
-	38, // 38: quorate.v1.Reply.error:type_name -> quorate.v1.ErrorDetail
-	42, // 39: quorate.v1.HeartbeatAnswer.delivered_through:type_name -> quorate.v1.Position
+	41, // 36: quorate.v1.Reply.write:type_name -> quorate.v1.WriteResult
+	42, // 37: quorate.v1.Reply.read:type_name -> quorate.v1.ReadResult
+	39, // 38: quorate.v1.Reply.error:type_name -> quorate.v1.ErrorDetail
+	43, // 39: quorate.v1.HeartbeatAnswer.delivered_through:type_name -> quorate.v1.Position
 	14, // 40: quorate.v1.Claim.lock:type_name -> quorate.v1.LockClaim
-	19, // 41: quorate.v1.Claim.node:type_name -> quorate.v1.Create
-	15, // 42: quorate.v1.Claim.instance:type_name -> quorate.v1.InstanceClaim
-	0,  // 43: quorate.v1.Claim.intent:type_name -> quorate.v1.Claim.Intent
-	43, // 44: quorate.v1.InstanceClaim.instance:type_name -> quorate.v1.Instance
-	44, // 45: quorate.v1.InstanceClaim.adjustments:type_name -> quorate.v1.Adjustments
-	45, // 46: quorate.v1.InstanceClaim.placement:type_name -> quorate.v1.ShardPlacement
-	46, // 47: quorate.v1.InstanceClaim.confirmed:type_name -> quorate.v1.ShardGrant
-	46, // 48: quorate.v1.InstanceClaim.released:type_name -> quorate.v1.ShardGrant
-	1,  // 49: quorate.v1.Notice.state:type_name -> quorate.v1.Notice.State
-	38, // 50: quorate.v1.Notice.error:type_name -> quorate.v1.ErrorDetail
-	46, // 51: quorate.v1.Notice.shards:type_name -> quorate.v1.ShardGrant
-	44, // 52: quorate.v1.Notice.adjustments:type_name -> quorate.v1.Adjustments
-	2,  // 53: quorate.v1.Session.Open:input_type -> quorate.v1.ClientFrame
-	8,  // 54: quorate.v1.Session.Open:output_type -> quorate.v1.ServerFrame
-	54, // [54:55] is the sub-list for method output_type
-	53, // [53:54] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	20, // 41: quorate.v1.Claim.node:type_name -> quorate.v1.Create
+	16, // 42: quorate.v1.Claim.instance:type_name -> quorate.v1.InstanceClaim
+	15, // 43: quorate.v1.Claim.item:type_name -> quorate.v1.ItemClaim
+	0,  // 44: quorate.v1.Claim.intent:type_name -> quorate.v1.Claim.Intent
+	44, // 45: quorate.v1.InstanceClaim.instance:type_name -> quorate.v1.Instance
+	45, // 46: quorate.v1.InstanceClaim.adjustments:type_name -> quorate.v1.Adjustments
+	46, // 47: quorate.v1.InstanceClaim.placement:type_name -> quorate.v1.ShardPlacement
+	47, // 48: quorate.v1.InstanceClaim.confirmed:type_name -> quorate.v1.ShardGrant
+	47, // 49: quorate.v1.InstanceClaim.released:type_name -> quorate.v1.ShardGrant
+	1,  // 50: quorate.v1.Notice.state:type_name -> quorate.v1.Notice.State
+	39, // 51: quorate.v1.Notice.error:type_name -> quorate.v1.ErrorDetail
+	47, // 52: quorate.v1.Notice.shards:type_name -> quorate.v1.ShardGrant
+	45, // 53: quorate.v1.Notice.adjustments:type_name -> quorate.v1.Adjustments
+	2,  // 54: quorate.v1.Session.Open:input_type -> quorate.v1.ClientFrame
+	8,  // 55: quorate.v1.Session.Open:output_type -> quorate.v1.ServerFrame
+	55, // [55:56] is the sub-list for method output_type
+	54, // [54:55] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_session_proto_init() }
@@ -2235,6 +2345,7 @@ func file_quorate_v1_session_proto_init() {
 		(*Claim_Lock)(nil),
 		(*Claim_Node)(nil),
 		(*Claim_Instance)(nil),
+		(*Claim_Item)(nil),
 	}
 	file_quorate_v1_session_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
@@ -2243,7 +2354,7 @@ func file_quorate_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_session_proto_rawDesc), len(file_quorate_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1469,6 +1469,9 @@ pub struct LoadEntry {
     /// The number of watch events that were delivered.
     #[prost(uint64, tag = "5")]
     pub events: u64,
+    /// For a session, the label that its client has sent.
+    #[prost(string, tag = "6")]
+    pub label: ::prost::alloc::string::String,
 }
 /// The request for Cluster.ListEvents.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1541,6 +1544,9 @@ pub struct SessionClient {
     /// The team that the session is charged to, if any.
     #[prost(string, tag = "5")]
     pub team: ::prost::alloc::string::String,
+    /// How the client names itself, such as "billing@web-1:4711". It is not verified, and may have control characters.
+    #[prost(string, tag = "6")]
+    pub label: ::prost::alloc::string::String,
 }
 /// The request for Cluster.GetSession.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4189,7 +4195,8 @@ pub struct ExtendRequest {
     #[prost(message, optional, tag = "1")]
     pub lease: ::core::option::Option<Lease>,
     /// How long a stale member waits to recover before it fails the call; at most 10 s. If this is present, the client
-    /// changes members by itself, so the member sends no GOAWAY on this connection while it is stale.
+    /// changes members by itself, so the member sends no GOAWAY on this connection while it is stale. Without
+    /// `lease.path`, such a call succeeds even if the session holds nothing.
     #[prost(uint32, optional, tag = "2")]
     pub wait_ms: ::core::option::Option<u32>,
 }
@@ -7821,6 +7828,13 @@ pub struct Connect {
     /// The events of watches that set `with_value` carry values of any size.
     #[prost(bool, tag = "6")]
     pub whole_values: bool,
+    /// Names the client to operators, in at most 256 bytes. The libraries send `program@host:pid` by default.
+    #[prost(string, tag = "7")]
+    pub label: ::prost::alloc::string::String,
+    /// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. It may
+    /// make claims, in a session that otherwise behaves as one without `with_claims`, which implies this field.
+    #[prost(bool, tag = "8")]
+    pub own_failover: bool,
 }
 /// Names the session to resume.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8079,7 +8093,7 @@ pub struct HeartbeatAnswer {
     #[prost(message, optional, tag = "3")]
     pub delivered_through: ::core::option::Option<Position>,
 }
-/// Asks the member to keep a lock, an ephemeral node or a registration for the session.
+/// Asks the member to keep a lock, an item of a work queue, an ephemeral node or a registration for the session.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Claim {
     /// The intent, which can only move towards INTENT_RELEASE.
@@ -8098,7 +8112,7 @@ pub struct Claim {
     #[prost(bool, tag = "8")]
     pub denied: bool,
     /// Exactly one of these fields is set.
-    #[prost(oneof = "claim::Subject", tags = "1, 2, 3")]
+    #[prost(oneof = "claim::Subject", tags = "1, 2, 3, 9")]
     pub subject: ::core::option::Option<claim::Subject>,
 }
 /// Nested message and enum types in `Claim`.
@@ -8158,6 +8172,9 @@ pub mod claim {
         /// An instance of a service, with its shards.
         #[prost(message, tag = "3")]
         Instance(::prost::alloc::boxed::Box<super::InstanceClaim>),
+        /// The next item of a work queue.
+        #[prost(message, tag = "9")]
+        Item(super::ItemClaim),
     }
 }
 /// A place in the queue of a lock. One session can have several in the same queue.
@@ -8172,6 +8189,20 @@ pub struct LockClaim {
     /// End the claim with ERROR_KIND_NODE_EXISTS instead of waiting for another holder.
     #[prost(bool, tag = "3")]
     pub no_wait: bool,
+    /// Share the lock with other readers. The member sets the data.
+    #[prost(bool, tag = "4")]
+    pub reader: bool,
+    /// Above 0, the lock is a semaphore with this many permits, and the member sets the data. If its holders use another
+    /// number, the claim ends with ERROR_KIND_BAD_ARGUMENTS.
+    #[prost(uint32, tag = "5")]
+    pub permits: u32,
+}
+/// Waits for an item of a work queue, and keeps other consumers from it. The claim's node is a child of the item.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemClaim {
+    /// The queue's node, which need not exist yet.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
 }
 /// A registration, as by Registry.Register with `resume`. The fields about shards are those of Shards.Renew.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8213,7 +8244,7 @@ pub struct Notice {
     /// The state.
     #[prost(enumeration = "notice::State", tag = "2")]
     pub state: i32,
-    /// The claim's node: the contender, the ephemeral node or the instance. Empty if none was created.
+    /// The claim's node: the contender, the item's delivery, the ephemeral node or the instance. Empty if none was created.
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
     /// The zxid that created this node, which is a lock's fencing token.
@@ -8248,9 +8279,9 @@ pub mod notice {
     )]
     #[repr(i32)]
     pub enum State {
-        /// The contender is in the lock's queue.
+        /// The contender is in the lock's queue, or the work queue has no free item.
         Waiting = 0,
-        /// The session holds the lock, the node or the registration.
+        /// The session holds the lock, the item, the node or the registration.
         Held = 1,
         /// The client has lacked a right for a session timeout. It must stop, and then release the claim.
         Revoked = 2,

@@ -6,6 +6,7 @@ use prost::Message;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
+use quorate_core::operations::contenders::Sharing;
 use quorate_core::registry::ServiceName;
 use quorate_discovery::holdings::claims::{InstanceClaim, InstanceStatus, Registrations};
 use quorate_locks::claims::{Claim, ClaimState, Intent, LockClaim, Node, Notice, Subject, Update};
@@ -28,14 +29,30 @@ pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim<Registr
     };
     let mut update = Update { intent, report: None };
     let subject = match wire.subject.ok_or_else(|| Error::bad_arguments("claim.subject: is missing"))? {
-        v1::claim::Subject::Lock(lock) => {
-            Subject::Lock(LockClaim { path: lock.path, data: lock.data, may_wait: !lock.no_wait })
-        }
+        v1::claim::Subject::Lock(lock) => Subject::Lock(lock_claim(lock)?),
+        v1::claim::Subject::Item(item) => Subject::Item(item.queue),
         v1::claim::Subject::Node(node) => Subject::Node(ephemeral_node(node)?),
         v1::claim::Subject::Instance(instance) => Subject::Other(instance_claim(*instance, &mut update)?),
     };
     let known = (wire.token != 0).then_some(Node { path: wire.path, token: Zxid(wire.token) });
     Ok(Claim { subject, update, is_resent: wire.resent, was_denied: wire.denied, known, bytes })
+}
+
+fn lock_claim(wire: v1::LockClaim) -> Result<LockClaim, Error> {
+    let sharing = match (wire.reader, wire.permits) {
+        (false, 0) => None,
+        (true, 0) => Some(Sharing::Reader),
+        (false, permits) => Some(Sharing::Permits(permits as usize)),
+        (true, _) => return Err(Error::bad_arguments("claim.lock.permits: must be 0 for a reader")),
+    };
+    let data = match (sharing.map(Sharing::data), wire.data) {
+        (None, data) => data,
+        (Some(mark), data) if data.as_ref().is_none_or(|data| data.is_empty()) => Some(mark.into()),
+        (Some(_), _) => {
+            return Err(Error::bad_arguments("claim.lock.data: must be empty for a reader or a semaphore"));
+        }
+    };
+    Ok(LockClaim { path: wire.path, data, may_wait: !wire.no_wait, sharing })
 }
 
 fn ephemeral_node(wire: v1::Create) -> Result<Create, Error> {

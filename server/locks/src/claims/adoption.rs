@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::CONTENDER;
+use quorate_core::operations::work_queue::{DELIVERY, ITEM};
 use quorate_core::state::State;
-use quorate_core::tree::path::join;
+use quorate_core::tree::path::{join, last_name, parent};
 
 use super::{Claim, Extension, Node, Subject};
 
@@ -42,6 +43,12 @@ impl Unclaimed {
         match subject {
             Subject::Lock(lock) => {
                 self.find_sequential(state, join(&lock.path, CONTENDER), lock.data.as_deref())
+            }
+            Subject::Item(queue) => {
+                let items = join(queue, ITEM);
+                let paths = self.0.range(items.clone()..).map(|(path, _)| path);
+                let mut below_items = paths.take_while(|path| path.starts_with(&items));
+                below_items.find(|path| last_name(path) == DELIVERY && parent(parent(path)) == queue).cloned()
             }
             Subject::Node(node) if node.mode.is_sequential() => {
                 self.find_sequential(state, node.path.clone(), node.data.as_deref())

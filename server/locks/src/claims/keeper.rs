@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, Operation};
@@ -77,6 +78,7 @@ impl<E: Extension> Keeper<E> {
         // Boxed, so that each claim takes only the memory of its own kind.
         let outcome = match subject {
             Subject::Lock(claim) => Box::pin(self.keep_lock(claim)).await,
+            Subject::Item(queue) => Box::pin(self.keep_item(queue)).await,
             Subject::Node(claim) => Box::pin(self.keep_node(claim)).await,
             Subject::Other(subject) => Box::pin(E::keep(&mut self, subject)).await,
         };
@@ -100,6 +102,11 @@ impl<E: Extension> Keeper<E> {
             self.record_creation(written)?;
         }
         drop(operation);
+        self.hold_node().await
+    }
+
+    /// Returns when the client has released the claim's node, or with an error when that was deleted.
+    pub(super) async fn hold_node(&mut self) -> Result<(), Error> {
         while let (Some(node), Intent::Hold) = (self.node.clone(), self.latest().intent) {
             let changed = self.next_change(&node.path);
             if !self.owns(&node) {
@@ -225,6 +232,19 @@ impl<E: Extension> Stream<E> {
         Committer(&self.coordinator)
     }
 
+    /// Waits for `event`. If the member becomes stale first, ends the stream, because the member would not see a waiter's
+    /// turn.
+    pub(super) async fn while_current(&self, event: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            () = event => {}
+            reason = self.locks.coordinator().availability().until_stale() => {
+                self.outbox.close(reason.into());
+                std::future::pending().await
+            }
+        }
+    }
+
     /// Returns the stream's session, for a caller with these `identities`.
     pub fn caller<'a>(&'a self, identities: &'a [Identity]) -> CallerSession<'a> {
         CallerSession {
@@ -237,4 +257,11 @@ impl<E: Extension> Stream<E> {
 /// Returns the reason for the end of a claim whose node another client has deleted.
 pub(super) fn deleted(node: &Node) -> Error {
     Error::new(ErrorKind::NoNode, format!("{} was deleted", node.path))
+}
+
+/// Waits for one of `signals`, and for ever if there is none.
+pub(super) async fn any_of(signals: Vec<OwnedNotified>) {
+    if FuturesUnordered::from_iter(signals).next().await.is_none() {
+        std::future::pending().await
+    }
 }

@@ -2,12 +2,14 @@
 
 use futures_util::future::OptionFuture;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::contenders::Sharing;
 use tokio::time::{Duration, Instant};
 
-use super::keeper::{Keeper, deleted};
+use super::keeper::{Keeper, any_of, deleted};
 use super::{ClaimState, Extension, Intent, LockClaim, Node, Notice};
 use crate::RESTORED;
 use crate::contenders::Contender;
+use crate::line::Place;
 
 impl<E: Extension> Keeper<E> {
     /// Returns when the contender must be deleted, with the reason unless the client has released it.
@@ -25,7 +27,7 @@ impl<E: Extension> Keeper<E> {
         }
         // A claim that may not wait has had a notice only if it got the lock. It must not end on a resumed stream.
         let may_wait = claim.may_wait || self.is_announced;
-        Box::pin(self.await_turn(&node, &contender, may_wait)).await?;
+        Box::pin(self.await_turn(&node, &contender, claim.sharing, may_wait)).await?;
         while self.latest().intent == Intent::Hold {
             let changed = self.next_change_of(&contender);
             // The queue may have been empty because an operator has deleted it.
@@ -71,22 +73,35 @@ impl<E: Extension> Keeper<E> {
     }
 
     /// Returns once the client holds the lock, or has released the claim.
-    async fn await_turn(&mut self, node: &Node, contender: &Contender, may_wait: bool) -> Result<(), Error> {
+    async fn await_turn(
+        &mut self,
+        node: &Node,
+        contender: &Contender,
+        sharing: Option<Sharing>,
+        may_wait: bool,
+    ) -> Result<(), Error> {
         let stream = self.stream.clone();
         let coordinator = stream.locks.coordinator();
         let queue = stream.locks.0.queues.of(&contender.lock);
         // An earlier stream may have granted the lock, unless another contender is still ahead.
         let mut may_hold = self.is_announced;
+        let mut place: Option<Place> = None;
         while self.latest().intent == Intent::Hold {
             let changed = self.next_change_of(contender);
             if !self.owns(node) {
                 return Err(deleted(node));
             }
-            // Subscribe while the state is locked, or the predecessor could leave unnoticed.
+            let must_watch = sharing.is_none() || place.as_ref().is_some_and(Place::is_first);
+            // Subscribe while the state is locked, or a predecessor could leave unnoticed.
             let predecessor = coordinator.view().with_state(|state| {
-                queue.predecessor(state, contender).map(|found| found.map(|path| self.next_change(&path)))
+                let blockers = match sharing {
+                    Some(sharing) => queue.blockers(state, contender, sharing)?,
+                    None => Vec::from_iter(queue.predecessor(state, contender)?),
+                };
+                let watched = blockers.iter().filter(|_| must_watch).map(|path| self.next_change(path));
+                Ok::<_, Error>((!blockers.is_empty()).then(|| Vec::from_iter(watched)))
             });
-            let mut departure = None;
+            let mut departures = None;
             let mut delay: Option<Duration> = None;
             let mut warning: Option<Error> = None;
             match (predecessor, self.caller().restore_delay(stream.ttl)) {
@@ -104,7 +119,9 @@ impl<E: Extension> Keeper<E> {
                     delay = Some(left);
                     warning = Some(Error::new(ErrorKind::Unavailable, RESTORED));
                 }
-                (Ok(Some(signal)), _) => departure = Some(signal),
+                (Ok(Some(signals)), _) => departures = Some(signals),
+                // The semaphore's holders use another number of permits.
+                (Err(error), _) if error.kind == ErrorKind::BadArguments => return Err(error),
                 // The queue cannot be read while it is being imported.
                 (Err(error), _) => {
                     delay = Some(stream.retry_delay());
@@ -116,22 +133,20 @@ impl<E: Extension> Keeper<E> {
                     .map_or_else(|| format!("another client holds {}", contender.lock), |error| error.detail);
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
-            may_hold &= departure.is_none();
+            may_hold &= departures.is_none();
+            place = (sharing.is_some() && departures.is_some())
+                .then(|| place.take().unwrap_or_else(|| queue.sharers.join(contender.number.into())));
             let error = self.denial(contender).or(warning);
             self.post(Notice { state: ClaimState::Waiting, error, ..Notice::default() });
             let event = async {
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    Some(()) = OptionFuture::from(departure) => {}
-                    // A stale member would not see the waiter's turn, which blocks the whole queue.
-                    reason = coordinator.availability().until_stale() => {
-                        stream.outbox.close(reason.into());
-                        std::future::pending().await
-                    }
+                    () = any_of(departures.unwrap_or_default()) => {}
+                    Some(()) = OptionFuture::from(place.as_ref().map(Place::woken)) => {}
                 }
             };
-            self.wait(event, delay.map(|delay| Instant::now() + delay)).await;
+            self.wait(stream.while_current(event), delay.map(|delay| Instant::now() + delay)).await;
         }
         Ok(())
     }

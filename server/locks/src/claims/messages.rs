@@ -7,6 +7,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::Create;
+use quorate_core::operations::contenders::Sharing;
 
 use super::Extension;
 
@@ -35,6 +36,8 @@ pub struct Claim<E: Extension> {
 pub enum Subject<E: Extension> {
     /// A contender in the queue of a lock.
     Lock(LockClaim),
+    /// An item of the work queue at this path.
+    Item(String),
     /// An ephemeral node.
     Node(Create),
     /// What a higher layer keeps.
@@ -50,6 +53,8 @@ pub struct LockClaim {
     pub data: Option<Bytes>,
     /// Whether the claim waits for another holder, instead of ending.
     pub may_wait: bool,
+    /// With whom the holder shares the lock.
+    pub sharing: Option<Sharing>,
 }
 
 /// The parts of a claim that its client can change.
@@ -102,7 +107,7 @@ pub struct Notice<S> {
 /// How far a claim has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClaimState {
-    /// The contender is in the lock's queue.
+    /// The contender is in the lock's queue, or the work queue has no free item.
     Waiting,
     /// The session holds the subject.
     #[default]
@@ -118,6 +123,7 @@ impl<E: Extension> Claim<E> {
     pub(super) fn keeper_bytes(&self, identities: &[Identity]) -> usize {
         let path_bytes = match &self.subject {
             Subject::Lock(lock) => lock.path.len(),
+            Subject::Item(queue) => queue.len(),
             Subject::Node(node) => node.path.len(),
             // An extension's names are short.
             Subject::Other(_) => 0,

@@ -1,8 +1,8 @@
 //! Keeps the locks, ephemeral nodes and other subjects that a session claims on its stream, and reports their changes.
 //!
 //! The replicated state has only the nodes. The claims live as long as their stream, and the client sends them again on
-//! the next one, where `adoption` finds their nodes. Each claim has a `keeper`, which `lock` or an [`Extension`] drives.
-//! Invariants:
+//! the next one, where `adoption` finds their nodes. Each claim has a `keeper`, which `lock`, `item` or an
+//! [`Extension`] drives. Invariants:
 //! - a node that the client may rely on is deleted only after the client has released it;
 //! - a claim that has ended has no node left;
 //! - no two claims share a node;
@@ -11,6 +11,7 @@
 
 mod adoption;
 mod extension;
+mod item;
 mod keeper;
 mod lock;
 mod messages;
@@ -35,6 +36,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use self::adoption::Unclaimed;
 pub use self::extension::Extension;
+pub(crate) use self::item::WorkQueue;
 pub use self::keeper::Keeper;
 pub use self::messages::{Claim, ClaimState, Intent, LockClaim, Node, Notice, Subject, Update};
 use crate::{LeaseKey, Locks};
@@ -351,7 +353,7 @@ impl<E: Extension> Subject<E> {
         match self {
             Subject::Node(node) if !node.mode.is_sequential() => Some(node.path.clone()),
             Subject::Other(subject) => Some(E::path(subject)),
-            Subject::Node(_) | Subject::Lock(_) => None,
+            Subject::Node(_) | Subject::Lock(_) | Subject::Item(_) => None,
         }
     }
 }

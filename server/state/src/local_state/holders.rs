@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use quorate_core::id::SessionId;
 use quorate_core::operations::command::Operation;
+use quorate_core::operations::work_queue::ITEM;
+use quorate_core::tree::path::{last_name, parent};
 use quorate_core::watches::change::{Change, ChangeKind};
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
@@ -24,6 +26,11 @@ impl LocalState {
         self.node_changes.get_or_create(path.into(), Notify::new).notified_owned()
     }
 
+    /// Resolves when the work queue at `path` gets another item after this call. The queue need not exist yet.
+    pub fn next_item(&self, path: &str) -> OwnedNotified {
+        self.next_change(&items_key(path))
+    }
+
     pub(super) fn signal_holders(&self, operation: &Operation, changes: &[Change]) {
         let notify = |signal: Option<Arc<Notify>>| signal.iter().for_each(|signal| signal.notify_waiters());
         for change in changes {
@@ -33,10 +40,17 @@ impl LocalState {
             }
             if is_ephemeral || change.kind == ChangeKind::Deleted {
                 notify(self.node_changes.get(&change.path));
+            } else if change.kind == ChangeKind::Created && last_name(&change.path).starts_with(ITEM) {
+                notify(self.node_changes.get(&items_key(parent(&change.path)).into()));
             }
         }
         if let Operation::SetAcl { path, .. } = operation {
             notify(self.node_changes.get(&path.as_str().into()));
         }
     }
+}
+
+/// Returns the key of the signal for a queue's new items. It is no node's path, because it ends with a slash.
+fn items_key(queue: &str) -> String {
+    format!("{queue}/")
 }
