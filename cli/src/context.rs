@@ -124,7 +124,8 @@ impl Context {
             &self.global,
         );
         match builder.connect().await {
-            Ok(client) => Ok(client),
+            // Each command decides what the end of its session means.
+            Ok(client) => Ok(client.pinned()),
             Err(quorate::Error::Connect(cause)) => {
                 Err(Failure::unavailable(format!("no member accepted a session: {cause}"))
                     .with_hint("`quorate cluster status` shows which members run"))

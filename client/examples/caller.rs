@@ -29,7 +29,6 @@ async fn main() -> Result<(), Failure> {
         match words.as_slice() {
             ["open", service, options @ ..] => {
                 // An open channel replaces an expired session itself, but a new one needs a live session.
-                let client = client.ensure_session().await?;
                 let mut builder = Builder::new(&client, service).zone(zone.clone()).tls(tls.clone());
                 if options.contains(&"idempotent") {
                     builder = builder.assume_idempotent();

@@ -1,23 +1,26 @@
 //! Exposes the SDK to the fault tests, through the protocol in tests/e2e/libraries/README.md.
 //!
-//! Registrations, shards and caches are opened once, and must recover by themselves. Everything else ends with its
-//! session, a denial or a full budget, and the driver opens it again as the manual describes.
+//! The client must continue in its next session by itself. The driver only repeats a wait for a lock that has failed,
+//! and opens a watch again after a denial or a full budget.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::StreamExt;
-use quorate::recipes::{Election, Lock, MonitoredGuard, TreeCache};
-use quorate::registry::{Health, Instance, ManagedRegistration, ShardEvent, Shards};
-use quorate::{
-    Client, CreateMode, Credential, Error, ErrorKind, Position, Result, SessionState, WatchEvent, Zxid,
+use futures_util::{FutureExt, StreamExt};
+use quorate::recipes::{
+    Election, KeptNode, Lock, MonitoredGuard, Queue, ReadWriteLock, Semaphore, TreeCache,
 };
+use quorate::registry::{Health, Instance, ManagedRegistration, ShardEvent, Shards};
+use quorate::{Client, Credential, Error, ErrorKind, Position, Result, SessionState, WatchEvent};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 type Failure = Box<dyn std::error::Error>;
+/// Becomes true with the command `unlock`, which waits until this receiver is dropped.
+type Stop = watch::Receiver<bool>;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -38,6 +41,8 @@ async fn main() -> std::result::Result<(), Failure> {
         tasks: JoinSet::new(),
         registrations: HashMap::new(),
         caches: HashMap::new(),
+        holders: HashMap::new(),
+        kept: Vec::new(),
     };
     println!("ok");
     // This thread is not one of the runtime's workers, so it may block.
@@ -59,6 +64,8 @@ struct Driver {
     tasks: JoinSet<Result<()>>,
     registrations: HashMap<String, ManagedRegistration>,
     caches: HashMap<String, Arc<TreeCache>>,
+    holders: HashMap<String, watch::Sender<bool>>,
+    kept: Vec<KeptNode>,
 }
 
 impl Driver {
@@ -70,15 +77,29 @@ impl Driver {
         let application = self.application.clone();
         let client = application.client.clone();
         match (*command, arguments) {
-            ("lock", []) => self.spawn(application.hold_lock(name)),
+            ("set", [data]) => return Ok(client.set(&name, data.to_string()).await?.version.to_string()),
+            ("lock", mode) => {
+                let stop = self.add_holder(&name);
+                self.spawn(application.hold_lock(name, mode.first().map(|mode| mode.to_string()), stop));
+            }
+            ("receive", [done]) => {
+                let stop = self.add_holder(&name);
+                self.spawn(application.receive(name, done.to_string(), stop));
+            }
+            ("unlock", []) => {
+                self.holders[&name].send_replace(true);
+                self.holders[&name].closed().await;
+            }
+            ("put", [data]) => _ = Queue::new(&client, name).put(data.to_string()).await?,
+            ("revise", []) => self.spawn(application.revise(name)),
             ("queue", []) => self.spawn(application.take_turn(name)),
             ("lead", []) => self.spawn(application.lead(name)),
-            ("keep", []) => self.spawn(application.keep(name)),
+            ("keep", []) => self.kept.push(client.keep_ephemeral(&name, "").await?),
             ("observe", []) => self.spawn(application.observe(name)),
             ("config", []) => self.spawn(application.follow_config(name)),
             ("write", [limit]) => self.spawn(application.write(name, Duration::from_millis(limit.parse()?))),
             ("watch", []) => {
-                let zxid = client.ensure_session().await?.sync(&name).await?;
+                let zxid = client.sync(&name).await?;
                 self.spawn(application.watch(name, Position::after(zxid)));
             }
             ("mirror", []) => {
@@ -89,8 +110,7 @@ impl Driver {
             ("stale", []) => return Ok(self.caches[&name].is_stale().to_string()),
             ("register", [count]) => {
                 let instance = Instance::new(&self.id, "127.0.0.1", 1);
-                let registry = client.ensure_session().await?.registry();
-                let registration = registry.keep_registered(&name, instance).await?;
+                let registration = client.registry().keep_registered(&name, instance).await?;
                 if let count @ 1.. = count.parse::<u32>()? {
                     self.spawn(application.serve(name.clone(), registration.shards(count).await?));
                 }
@@ -108,6 +128,12 @@ impl Driver {
         Ok(String::new())
     }
 
+    fn add_holder(&mut self, name: &str) -> Stop {
+        let (sender, stop) = watch::channel(false);
+        self.holders.insert(name.into(), sender);
+        stop
+    }
+
     fn spawn(&mut self, task: impl Future<Output = Result<()>> + Send + 'static) {
         self.tasks.spawn(async { task.await.inspect_err(|error| eprintln!("a task has ended: {error}")) });
     }
@@ -121,49 +147,74 @@ struct Application {
 }
 
 impl Application {
-    async fn hold_lock(self, path: String) -> Result<()> {
-        let guard = self.acquire(&path).await?;
-        track(&path, guard.token(), || guard.check().is_ok()).await;
-        Ok(())
+    async fn hold_lock(self, path: String, mode: Option<String>, stop: Stop) -> Result<()> {
+        let guard = self.acquire(&path, mode.as_deref()).await?;
+        track(&path, guard.token(), || guard.check().is_ok() && !*stop.borrow()).await;
+        guard.release().await
     }
 
     async fn take_turn(self, path: String) -> Result<()> {
-        let guard = self.acquire(&path).await?;
+        let guard = self.acquire(&path, None).await?;
         track(&path, guard.token(), || false).await;
         guard.release().await
     }
 
-    async fn acquire(&self, path: &str) -> Result<MonitoredGuard> {
-        self.retry(|client| async move { Ok(Lock::new(&client, path).acquire().await?.monitored()) }).await
-    }
-
-    async fn lead(self, path: String) -> Result<()> {
-        let path = &path;
+    async fn acquire(&self, path: &str, mode: Option<&str>) -> Result<MonitoredGuard> {
+        let client = &self.client;
         loop {
-            let campaign = |client| async move { Election::new(&client, path).campaign("").await };
-            let guard = self.retry(campaign).await?.monitored();
-            track(path, guard.token(), || guard.check().is_ok()).await;
-            self.wait_while("hang").await;
+            let guard = match mode.map(str::parse) {
+                None => Lock::new(client, path).acquire().await.map(|guard| guard.monitored()),
+                Some(Ok(permits)) => {
+                    Semaphore::new(client, path, permits).acquire().await.map(|guard| guard.monitored())
+                }
+                Some(Err(_)) => ReadWriteLock::new(client, path).read().await.map(|guard| guard.monitored()),
+            };
+            match guard {
+                Ok(guard) => return Ok(guard),
+                Err(error) => pause_after(error).await?,
+            }
         }
     }
 
+    async fn receive(self, path: String, done: String, stop: Stop) -> Result<()> {
+        let job = Queue::new(&self.client, &path).receive().await?;
+        let data = String::from_utf8_lossy(job.data());
+        track(&format!("{path}/{data}"), job.attempt(), || job.check().is_ok() && !*stop.borrow()).await;
+        if *stop.borrow() {
+            self.client
+                .transaction()
+                .ack(&job)
+                .create(&format!("{done}/{data}-{}", job.attempt()), "")
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn revise(self, name: String) -> Result<()> {
+        let config = self.client.config(&name)?;
+        config.put_if("a", 0).await?;
+        config.put_if("b", 1).await?;
+        config.rollback(1).await?;
+        let history = config.history().await?;
+        config.delete().await?;
+        let values: Vec<_> = history.iter().map(|revision| String::from_utf8_lossy(&revision.data)).collect();
+        println!("saw {}", values.join(","));
+        Ok(())
+    }
+
+    async fn lead(self, path: String) -> Result<()> {
+        let job = |token| track(&path, token, || true).map(Ok);
+        Election::new(&self.client, &path).lead("", job).await
+    }
+
     async fn observe(self, path: String) -> Result<()> {
-        let path = &path;
-        self.retry(|client| async move {
-            let mut observer = Election::new(&client, path).observe().await?;
+        let election = &Election::new(&self.client, &path);
+        reopen(|| async move {
+            let mut observer = election.observe().await?;
             loop {
                 let value = observer.changed().await?.and_then(|leader| leader.value);
                 println!("saw {}", value.as_deref().map_or("nobody".into(), String::from_utf8_lossy));
             }
-        })
-        .await
-    }
-
-    async fn keep(self, path: String) -> Result<()> {
-        let path = &path;
-        self.retry(|client| async move {
-            client.create(path, "").mode(CreateMode::Ephemeral).await?;
-            Err(client.ended().await)
         })
         .await
     }
@@ -189,15 +240,14 @@ impl Application {
             if error.kind() == ErrorKind::WatchGap {
                 break;
             }
-            pause_after(error).await?;
+            pause_if_denied(error).await?;
         }
         println!("gap {path}");
         Ok(())
     }
 
     async fn print_changes(&self, path: &str, seen: &mut Position) -> Result<()> {
-        let client = self.client.wait_for_session().await?;
-        let mut watch = client.watch(path).since(*seen).await?;
+        let mut watch = self.client.watch(path).since(*seen).await?;
         while let Some(WatchEvent::Node(event)) = watch.next().await.transpose()? {
             *seen = event.position;
             println!("changed {path} {}", event.stat.version);
@@ -218,11 +268,11 @@ impl Application {
     }
 
     async fn follow_config(self, name: String) -> Result<()> {
-        self.retry(|client| self.print_revisions(client, &name)).await
+        reopen(|| self.print_revisions(&name)).await
     }
 
-    async fn print_revisions(&self, client: Client, name: &str) -> Result<()> {
-        let mut revisions = client.config(name)?.watch().await?;
+    async fn print_revisions(&self, name: &str) -> Result<()> {
+        let mut revisions = self.client.config(name)?.watch().await?;
         while let Some(revision) = revisions.next().await {
             if let Some(revision) = revision? {
                 println!("saw {}", String::from_utf8_lossy(&revision.data));
@@ -233,12 +283,12 @@ impl Application {
     }
 
     async fn write(self, path: String, limit: Duration) -> Result<()> {
-        let create = async { self.client.ensure_session().await?.create(&path, "").await };
+        let create = self.client.create(&path, "").into_future();
         let Err(error) = timeout(limit, create).await.unwrap_or(Err(Error::OutcomeUnknown)) else {
             println!("wrote {path} OK unread");
             return Ok(());
         };
-        let read = async { self.client.ensure_session().await?.get(&path).await };
+        let read = self.client.get(&path).into_future();
         let found = match timeout(limit, read).await {
             Ok(Ok(_)) => "present",
             Ok(Err(error)) if error.kind() == ErrorKind::NoNode => "absent",
@@ -248,18 +298,23 @@ impl Application {
         Ok(())
     }
 
-    /// Repeats `call` in a live session until it succeeds, or the client is closed.
-    async fn retry<T, F: Future<Output = Result<T>>>(&self, call: impl Fn(Client) -> F) -> Result<T> {
-        loop {
-            match call(self.client.wait_for_session().await?).await {
-                Ok(value) => return Ok(value),
-                Err(error) => pause_after(error).await?,
-            }
-        }
-    }
-
     async fn wait_while(&self, mode: &str) {
         self.mode.subscribe().wait_for(|current| current != mode).await.expect("`self` is a sender");
+    }
+}
+
+/// Follows something again whenever a denial or a full budget has ended it.
+async fn reopen<F: Future<Output = Result<()>>>(follow: impl Fn() -> F) -> Result<()> {
+    while let Err(error) = follow().await {
+        pause_if_denied(error).await?;
+    }
+    Ok(())
+}
+
+async fn pause_if_denied(error: Error) -> Result<()> {
+    match error.kind() {
+        ErrorKind::AuthFailed | ErrorKind::NoAuth | ErrorKind::QuotaExceeded => pause_after(error).await,
+        _ => Err(error),
     }
 }
 
@@ -272,20 +327,32 @@ async fn pause_after(error: Error) -> Result<()> {
     Ok(())
 }
 
-/// Prints when a holding begins, and the last time at which it was valid.
-async fn track(name: &str, token: Zxid, is_valid: impl Fn() -> bool) {
-    let mut valid_at = now();
-    println!("began {name} {token} {valid_at}");
+/// Prints when a holding begins, and the last time at which it was valid, even if the future is dropped.
+async fn track(name: &str, token: impl Display, is_valid: impl Fn() -> bool) {
+    let mut holding = Holding { words: format!("{name} {token}"), valid_at: now() };
+    println!("began {} {}", holding.words, holding.valid_at);
     loop {
-        // The clock comes first, so that a pause between the two cannot extend the holding.
+        // The clock comes first, so that a pause between the two cannot extend the holding. A leader's job is only
+        // polled while it leads.
         let checked_at = now();
+        yield_now().await;
         if !is_valid() {
             break;
         }
-        valid_at = checked_at;
+        holding.valid_at = checked_at;
         sleep(POLL_INTERVAL).await;
     }
-    println!("ended {name} {token} {valid_at}");
+}
+
+struct Holding {
+    words: String,
+    valid_at: u128,
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        println!("ended {} {}", self.words, self.valid_at);
+    }
 }
 
 fn now() -> u128 {

@@ -2,26 +2,14 @@
 //!
 //! `cargo run -p quorate --example lock [endpoint...]`
 
+use quorate::Client;
 use quorate::recipes::Lock;
-use quorate::{Client, Error};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> quorate::Result<()> {
     let given: Vec<String> = std::env::args().skip(1).collect();
     let endpoints = if given.is_empty() { vec!["127.0.0.1:7400".into()] } else { given };
-    let mut client = Client::builder().endpoints(endpoints).connect().await?;
-
-    while let Err(error) = run_workers(&client).await {
-        if !matches!(error, Error::SessionExpired | Error::OutcomeUnknown) {
-            return Err(error);
-        }
-        println!("{error}; opening a new session");
-        client = client.wait_for_session().await?;
-    }
-    client.close().await
-}
-
-async fn run_workers(client: &Client) -> quorate::Result<()> {
+    let client = Client::builder().endpoints(endpoints).connect().await?;
     client.ensure_path("/examples/ledger").await?;
 
     let workers = (1..=5).map(|worker| {
@@ -38,5 +26,5 @@ async fn run_workers(client: &Client) -> quorate::Result<()> {
         }
     });
     futures_util::future::try_join_all(workers).await?;
-    Ok(())
+    client.close().await
 }

@@ -13,7 +13,7 @@ async fn main() -> quorate::Result<()> {
 
     let registry = client.registry();
     let instance = Instance::new("billing-1", "10.0.0.1", 8080);
-    let registration = registry.register("billing", instance).await?;
+    let registration = registry.keep_registered("billing", instance).await?;
 
     let mut billing = registry.follow("billing").await?;
     for entry in billing.current().entries() {

@@ -136,10 +136,10 @@ impl Counters {
     }
 
     async fn store(&self, lease: &Lease, path: &str, cached: Option<u64>) -> quorate::Result<u64> {
-        let client = self.client.ensure_session().await?;
+        let client = &self.client;
         let value = 1 + match cached {
             Some(value) => value,
-            None => load(&client, path).await?,
+            None => load(client, path).await?,
         };
         let transaction = client.transaction().guard_lock(lease.path(), lease.token());
         match value {

@@ -3,40 +3,23 @@
 //! `cargo run -p quorate --example watch [endpoint...]`. Stop and restart members while it runs: no event is
 //! lost or printed twice, also after an outage that outlasts the session.
 
-use quorate::{Client, ErrorKind, Position, WatchEvent};
+use quorate::{Client, WatchEvent};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> quorate::Result<()> {
     let given: Vec<String> = std::env::args().skip(1).collect();
     let endpoints = if given.is_empty() { vec!["127.0.0.1:7400".into()] } else { given };
-    let mut client = Client::builder().endpoints(endpoints).connect().await?;
+    let client = Client::builder().endpoints(endpoints).connect().await?;
 
-    let mut seen = Position::after(client.sync("/").await?);
-    while let Err(error) = print_changes(&client, &mut seen).await {
-        match error.kind() {
-            ErrorKind::SessionExpired => println!("{error}; opening a new session"),
-            ErrorKind::WatchGap => {
-                println!("events were lost: read again");
-                seen = Position::after(client.last_zxid());
-            }
-            _ => return Err(error),
-        }
-        client = client.wait_for_session().await?;
-    }
-    client.close().await
-}
-
-async fn print_changes(client: &Client, seen: &mut Position) -> quorate::Result<()> {
-    let mut watch = client.watch("/").since(*seen).recursive().with_value().await?;
+    let mut watch = client.watch("/").recursive().with_value().await?;
     println!("watching; create a node with another client");
     while let Some(event) = watch.next().await {
         match event? {
             WatchEvent::Node(event) => {
                 println!("{:>8} {:?} {} {:?}", event.position.zxid, event.kind, event.path, event.value);
-                *seen = event.position;
             }
             WatchEvent::Gap(position) => println!("{:>8} events were lost: read again", position.zxid),
         }
     }
-    Ok(())
+    client.close().await
 }

@@ -3,6 +3,7 @@
 //! Each method returns a call builder. Set its options, then `.await` it, or `.send()` it now and await the
 //! result later. The builders are in calls.rs; session/ keeps the session alive.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::{ReadResult, SessionInfo};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest, WatchKind};
 use quorate_core::tree::znode::CreateMode;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::calls::{
     AclCall, CountCall, CreateCall, DeleteCall, DeleteRecursiveCall, EphemeralsCall, ExistsCall, GetCall,
@@ -27,7 +28,10 @@ use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionOwner, SessionState};
+use crate::session::{
+    Access, Control, Handle, JobKind, OnDenial, ReadOrder, Response, Scope, Session, SessionEvent,
+    SessionState,
+};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -35,6 +39,13 @@ use crate::watch::WatchCall;
 ///
 /// Requests take effect in the order in which they were queued. Each write is applied exactly once, even
 /// across lost connections and leader changes. All methods may be called from any task.
+///
+/// When a session expires, the client opens the next one, in which its reads, watches, caches and followers continue.
+/// Calls fail with [`Error::SessionExpired`] only if no session opens within the connect timeout, or if the program may
+/// not know what it has lost:
+/// - writes fail while the program holds the guard of a lost lock, leadership or membership;
+/// - everything fails if the session had an ephemeral node from [`Client::create`], until [`Client::ensure_session`], or
+///   while the program holds a lost [`Registration`](crate::registry::Registration).
 ///
 /// ```
 /// # quorate_fake::with_client(async |client| {
@@ -50,10 +61,11 @@ use crate::watch::WatchCall;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
-    pub(crate) session_owner: Arc<SessionOwner>,
+    /// The session with which this value has started. Calls use a later one unless it is pinned.
+    pub(crate) session: Arc<Session>,
+    pub(crate) is_pinned: bool,
     pub(crate) chroot: Chroot,
     pub(crate) consistency: Consistency,
-    pub(crate) own_instances: Arc<crate::registry::OwnInstances>,
 }
 
 impl Client {
@@ -201,7 +213,7 @@ impl Client {
     /// Fails with `AuthFailed` if the member rejects the credential. The member then closes the connection,
     /// and the client resumes the session without this credential.
     pub fn auth(&self, scheme: &str, credential: impl Into<Bytes>) -> Pending<()> {
-        let receiver = self.handle.submit(JobKind::Auth(Credential::new(scheme, credential)));
+        let receiver = self.submit(JobKind::Auth(Credential::new(scheme, credential)));
         Pending::new(receiver, |response| response.map(drop))
     }
 
@@ -297,50 +309,56 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
-        let latest = self.session_owner.close();
-        latest.shared.closing.get_or_init(|| ());
-        let receiver = latest.submit(JobKind::Close);
+        let sessions = &self.handle.shared.sessions;
+        sessions.close();
+        let receiver = self.handle.submit(JobKind::Close, &sessions.latest(), Scope::Session);
         Pending::new(receiver, |response| match response {
             Ok(_) | Err(Error::Closed) => Ok(()),
             Err(error) => Err(error),
         })
     }
 
-    /// Returns a receiver that tracks the session's state.
+    /// Returns a receiver that tracks the state of the current session, and not of later ones.
     pub fn state(&self) -> watch::Receiver<SessionState> {
-        self.handle.state.clone()
+        let mut state = self.observed().state.clone();
+        state.mark_unchanged();
+        state
     }
 
     /// Returns a stream of the session's current state and its changes, which ends after `Expired` or `Closed`.
     /// Unlike [`Client::state`], it also reports a suspension that is over by the time that it is polled. It
     /// buffers the last 64 changes.
     pub fn session_events(&self) -> impl Stream<Item = SessionEvent> + Unpin + use<> {
-        self.handle.events()
+        self.observed().into_owned().events()
     }
 
     /// Returns a receiver that tracks the earliest time at which the cluster can expire the session. Each
     /// acknowledged heartbeat extends this deadline. Work that relies on a lock must finish before it.
     pub fn deadline(&self) -> watch::Receiver<std::time::Instant> {
-        self.handle.deadline.clone()
+        self.observed().deadline.clone()
     }
 
-    /// Waits until the session has expired or was closed, and returns the reason.
+    /// Waits until the session with which this client has started has expired or was closed, and returns the reason.
+    /// A client from [`Client::pinned`] or [`Client::ensure_session`] starts with the session that is current then.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn ended(&self) -> Error {
-        let mut state = self.state();
-        // An error means that the session task has exited, so the session has ended too.
-        let _ = state.wait_for(|state| state.is_over()).await;
-        self.handle.ended()
+    pub fn ended(&self) -> impl Future<Output = Error> + use<> {
+        let session = self.session.clone();
+        async move {
+            // An error means that the task's runtime has shut down.
+            let _ = session.state.clone().wait_for(|state| state.is_over()).await;
+            session.ended.get().cloned().unwrap_or(Error::Closed)
+        }
     }
 
-    /// Returns a client with a live session: this client if its session has not expired, otherwise one with a
-    /// new session.
-    ///
-    /// A new session has the same options and credentials, and is shared by all clones of this client that
-    /// call this method. It lasts until the last of them is dropped. Ephemeral nodes, locks, registrations and
-    /// watches end with the old session: create them again.
+    /// Returns a client that stays with the current session: once that has ended, its calls and watches fail.
+    pub fn pinned(&self) -> Client {
+        Client { session: self.observed().into_owned(), is_pinned: true, ..self.clone() }
+    }
+
+    /// Waits until the client has a live session, and returns a client whose calls use it, whatever was lost with
+    /// earlier sessions. Call this before you create lost ephemeral nodes again.
     ///
     /// # Errors
     /// [`Error::Closed`] if this client was closed; otherwise same as
@@ -349,8 +367,12 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe: the attempt goes on in the background.
     pub async fn ensure_session(&self) -> Result<Client> {
-        let handle = self.session_owner.ensure(!self.own_instances.is_empty()).await?;
-        Ok(Client { handle, ..self.clone() })
+        let session = self.handle.shared.sessions.latest();
+        if session.closing.get().is_some() {
+            return Err(Error::Closed);
+        }
+        self.handle.ensure_open(&session).await?;
+        Ok(Client { session, ..self.clone() })
     }
 
     /// Returns the error with which members have rejected the session's credential since it lost its connection.
@@ -377,23 +399,83 @@ impl Client {
 
     /// Returns the session's id.
     pub fn session_id(&self) -> SessionId {
-        self.handle.session_id()
+        self.observed().id()
     }
 
     /// Returns the session timeout that the cluster granted.
     pub fn session_timeout(&self) -> Duration {
-        Duration::from_millis(self.handle.shared.timeout_ms.load(Ordering::Relaxed))
+        self.chosen(Access::Read).timeout()
     }
 
     /// Returns the member that the session is, or was last, attached to.
     pub fn member_id(&self) -> MemberId {
-        MemberId(self.handle.shared.member.load(Ordering::Relaxed))
+        MemberId(self.chosen(Access::Read).member.load(Ordering::Relaxed))
     }
 
     /// Returns the highest zxid that this client has seen. Another client can pass this zxid to
     /// [`Consistency::AtLeast`] to see everything that this client has seen.
     pub fn last_zxid(&self) -> Zxid {
-        Zxid(self.handle.shared.last_zxid.load(Ordering::Relaxed))
+        Zxid(self.chosen(Access::Read).last_zxid.load(Ordering::Relaxed))
+    }
+
+    /// Returns the session for a call.
+    pub(crate) fn chosen(&self, access: Access) -> Cow<'_, Arc<Session>> {
+        if self.is_pinned || self.session.ended.get().is_none() {
+            return Cow::Borrowed(&self.session);
+        }
+        Cow::Owned(self.handle.shared.sessions.choose(self.session.number, access))
+    }
+
+    /// Returns the session whose state the application sees. While it holds a lost guard, that is the guard's.
+    fn observed(&self) -> Cow<'_, Arc<Session>> {
+        let session = self.chosen(Access::Write);
+        if !session.is_open() {
+            self.handle.send_control(Control::Open);
+        }
+        session
+    }
+
+    /// Returns a client that is pinned to the session in which reads continue.
+    pub(crate) fn pinned_to_latest(&self) -> Client {
+        Client { session: self.chosen(Access::Read).into_owned(), is_pinned: true, ..self.clone() }
+    }
+
+    /// Like [`Client::pinned_to_latest`], but waits until that session is open, and so has its id.
+    pub(crate) async fn attached(&self) -> Result<Client> {
+        let client = self.pinned_to_latest();
+        match self.handle.ensure_open(&client.session).await {
+            Err(Error::Connect(_)) => Err(Error::SessionExpired),
+            opened => opened.and_then(|()| client.session.ended.get().cloned().map_or(Ok(client), Err)),
+        }
+    }
+
+    /// Returns whether reads have a session, or get the next one.
+    pub(crate) fn has_session(&self) -> bool {
+        self.chosen(Access::Read).ended.get().is_none()
+    }
+
+    /// Waits for the session in which work continues after `error`, however long that takes. Returns an error if the
+    /// work must end instead.
+    pub(crate) async fn continued_after(&self, mut error: Error) -> Result<Client> {
+        while error == Error::SessionExpired && self.has_session() {
+            match self.attached().await {
+                Ok(client) => return Ok(client),
+                Err(next) => error = next,
+            }
+        }
+        Err(error)
+    }
+
+    pub(crate) fn submit(&self, kind: JobKind) -> oneshot::Receiver<Result<Response>> {
+        let access = if matches!(kind, JobKind::Write(_)) { Access::Write } else { Access::Read };
+        let session = self.chosen(access);
+        let scope = match self.is_pinned {
+            true => Scope::Session,
+            // Reads of a live session are left to the task, which knows what the session had at its end.
+            false if access == Access::Write && session.retains(access) => Scope::Holdings,
+            false => Scope::Client,
+        };
+        self.handle.submit(kind, &session, scope)
     }
 
     pub(crate) fn read<T: 'static>(
@@ -403,7 +485,7 @@ impl Client {
         order: ReadOrder,
         finish: impl FnOnce(ResponseResult, &Chroot) -> Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let receiver = self.handle.submit(JobKind::Read(request, consistency, order, None));
+        let receiver = self.submit(JobKind::Read(request, consistency, order, None));
         let chroot = self.chroot.clone();
         Pending::new(receiver, move |response| finish(response, &chroot))
     }
@@ -435,7 +517,7 @@ impl Client {
 
     pub(crate) fn clean_up(&self, path: &str, created: Zxid, on_denial: OnDenial) -> Pending<()> {
         let deletion = self.transaction().guard_created(path, created).delete(path).into_operation();
-        Pending::new(self.handle.submit_cleanup(deletion, on_denial), |response| response.map(drop))
+        Pending::new(self.submit(JobKind::Cleanup(deletion, on_denial)), |response| response.map(drop))
     }
 
     pub(crate) fn write<T: 'static>(
@@ -443,7 +525,7 @@ impl Client {
         operation: Operation,
         finish: impl FnOnce(ResponseResult, &Chroot) -> Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let receiver = self.handle.submit(JobKind::Write(operation));
+        let receiver = self.submit(JobKind::Write(operation));
         let chroot = self.chroot.clone();
         Pending::new(receiver, move |response| finish(response, &chroot))
     }

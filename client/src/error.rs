@@ -16,7 +16,7 @@ pub enum Error {
         zxid: Zxid,
     },
     /// The session has expired, and this request had no effect. The session's ephemeral nodes and locks are
-    /// lost. [`crate::Client::ensure_session`] opens a new session.
+    /// lost. [`crate::Client`] says when its calls continue in the next session.
     #[error("the session has expired")]
     SessionExpired,
     /// The session ended before the write's response arrived. The write may or may not have been applied, and

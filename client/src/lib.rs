@@ -33,8 +33,8 @@
 //!
 //! Requests take effect in call order. A write is applied exactly once, even across reconnects. Reads are
 //! linearizable by default, and never see writes that were sent after them (see [`Error::Overtaken`]). A
-//! watch delivers each event exactly once, or reports a gap. When the session ends, writes that are still in
-//! flight fail with [`Error::OutcomeUnknown`] and are not retried. docs/reference/semantics.md has the details.
+//! watch delivers each event exactly once, or reports a gap. When a session ends, writes that are still in
+//! flight fail with [`Error::OutcomeUnknown`], and the [`Client`] opens the next one. docs/reference/semantics.md has the details.
 
 pub mod admin;
 pub mod balance;
@@ -42,7 +42,6 @@ pub mod calls;
 mod chroot;
 mod client;
 pub mod config;
-mod connector;
 mod credential;
 mod error;
 pub mod failover;

@@ -1,5 +1,6 @@
 //! The builder of a client, and its options.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,15 +10,16 @@ use tonic::codec::CompressionEncoding;
 
 use crate::chroot::Chroot;
 use crate::client::Client;
-use crate::connector::Connector;
 use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::failover::Failover;
-use crate::session;
+use crate::session::{self, Access};
 use crate::tls::Tls;
 
 /// Upper limit of [`ClientBuilder::connect_timeout`].
 const CONNECT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Upper limit of [`ClientBuilder::label`].
+const LABEL_BYTES_MAX: usize = 256;
 /// Upper limit of [`ClientBuilder::outstanding_max`].
 const OUTSTANDING_MAX: usize = 1 << 24;
 
@@ -43,8 +45,6 @@ pub struct ClientBuilder {
     chroot: String,
     pub(crate) options: Options,
     tls: Tls,
-    keep_alive_timeout: Duration,
-    pub(crate) compression: Option<CompressionEncoding>,
 }
 
 /// The options that the session task uses.
@@ -53,9 +53,12 @@ pub(crate) struct Options {
     pub(crate) session_timeout: Duration,
     pub(crate) connect_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
+    pub(crate) keep_alive_timeout: Duration,
     pub(crate) outstanding_max: usize,
     pub(crate) credentials: Vec<Credential>,
     pub(crate) consistency: Consistency,
+    pub(crate) compression: Option<CompressionEncoding>,
+    pub(crate) label: Option<String>,
 }
 
 impl Default for ClientBuilder {
@@ -67,13 +70,14 @@ impl Default for ClientBuilder {
                 session_timeout: Duration::from_secs(10),
                 connect_timeout: Duration::from_secs(15),
                 heartbeat_interval: Duration::MAX,
+                keep_alive_timeout: Duration::from_millis(3500),
                 outstanding_max: 65_536,
                 credentials: Vec::new(),
                 consistency: Consistency::Linearizable,
+                compression: None,
+                label: None,
             },
             tls: Tls::default(),
-            keep_alive_timeout: Duration::from_millis(3500),
-            compression: None,
         }
     }
 }
@@ -104,20 +108,33 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long a connection may receive nothing before its member counts as dead: 3.5 s by default, from
-    /// 1 s to an hour. The client pings a connection that its heartbeats leave idle for too long. It allows extra time for
-    /// a heartbeat that it has only just sent, and for data that it is uploading.
+    /// Sets how long a call without a session waits for a silent member: 3.5 s by default, from 1 s to an hour. A session
+    /// tries another member once a heartbeat is late by 4/7 of this, or by a fifth of its own timeout if that is less.
     pub fn keep_alive_timeout(mut self, timeout: Duration) -> ClientBuilder {
-        self.keep_alive_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600));
+        self.options.keep_alive_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600));
         self
     }
 
     /// Sets the heartbeat interval, at least 100 ms. The default and maximum is a quarter of the session
-    /// timeout. Each acknowledged heartbeat extends the session's [`Client::deadline`], so a shorter interval
+    /// timeout, or 2.5 s if that is less. Each acknowledged heartbeat extends the session's [`Client::deadline`], so a shorter interval
     /// leaves more time to reconnect after a failure.
     pub fn heartbeat_interval(mut self, interval: Duration) -> ClientBuilder {
         self.options.heartbeat_interval = interval.max(Duration::from_millis(100));
         self
+    }
+
+    /// Sets the name by which operators know this client, in at most 256 bytes. The default is `program@host:pid`.
+    pub fn label(mut self, label: impl Into<String>) -> ClientBuilder {
+        self.options.label = Some(label.into());
+        self
+    }
+
+    /// Like [`ClientBuilder::label`], but replaces only the program's name in the default.
+    pub fn program(self, program: &str) -> ClientBuilder {
+        let host = hostname::get().unwrap_or_default();
+        let mut label = format!("{program}@{}:{}", host.to_string_lossy(), std::process::id());
+        label.truncate(label.floor_char_boundary(LABEL_BYTES_MAX));
+        self.label(label)
     }
 
     /// Resolves all paths of this client relative to `path`. Does not create the node at `path`.
@@ -157,14 +174,14 @@ impl ClientBuilder {
     /// For [`ClientBuilder::channel`], set
     /// compression on the generated gRPC client instead.
     pub fn gzip(mut self) -> ClientBuilder {
-        self.compression = Some(CompressionEncoding::Gzip);
+        self.options.compression = Some(CompressionEncoding::Gzip);
         self
     }
 
     /// Like [`ClientBuilder::gzip`], but uses Zstandard, which costs less CPU time. If both are called, the
     /// last call wins.
     pub fn zstd(mut self) -> ClientBuilder {
-        self.compression = Some(CompressionEncoding::Zstd);
+        self.options.compression = Some(CompressionEncoding::Zstd);
         self
     }
 
@@ -193,13 +210,21 @@ impl ClientBuilder {
     /// If the future is dropped after the session was opened, that session expires after its timeout.
     pub async fn connect(mut self) -> Result<Client> {
         let chroot = Chroot::split_off(&mut self.endpoints)?.or(Chroot::new(&self.chroot)?)?;
-        let heartbeats = self.options.heartbeat_interval.min(self.options.session_timeout / 4);
-        let connector =
-            Connector::new(self.failover()?.shuffled().with_heartbeats(heartbeats), self.compression);
-        let consistency = self.options.consistency;
-        let handle = Arc::new(session::open(self.options.clone(), connector).await?);
-        let session_owner = Arc::new(session::SessionOwner::new(self.options, handle.clone()));
-        Ok(Client { handle, session_owner, chroot, consistency, own_instances: Arc::default() })
+        if self.options.label.is_none() {
+            let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+            self = self.program(&program.file_name().unwrap_or_default().to_string_lossy());
+        }
+        if let Some(bytes) =
+            self.options.label.as_ref().map(String::len).filter(|bytes| *bytes > LABEL_BYTES_MAX)
+        {
+            return Err(Error::BadArguments(format!(
+                "label: has {bytes} bytes, but the limit is {LABEL_BYTES_MAX}"
+            )));
+        }
+        let (failover, consistency) = (self.failover()?.shuffled(), self.options.consistency);
+        let handle = Arc::new(session::open(self.options, failover).await?);
+        let session = handle.shared.sessions.choose(0, Access::Read);
+        Ok(Client { handle, session, is_pinned: false, chroot, consistency })
     }
 
     /// Opens a plain gRPC channel to one member, preferring a member that can reach a quorum. Use it for the
@@ -232,6 +257,6 @@ impl ClientBuilder {
                 "calls without a session cannot apply the chroot at the end of an endpoint".into(),
             ));
         }
-        Failover::new(&self.endpoints, &self.tls, self.keep_alive_timeout)
+        Failover::new(&self.endpoints, &self.tls, self.options.keep_alive_timeout)
     }
 }

@@ -86,6 +86,7 @@ impl DevCluster {
     /// Ends the session of `client`, which must belong to this cluster, as an expiry does. Returns once the
     /// client has noticed.
     pub async fn expire_session(&self, client: &Client) -> Result<()> {
+        let client = client.attached().await?;
         let request = CloseSessionRequest { session_id: client.session_id().0 };
         if let Err(status) = ClusterClient::new(self.builder().channel().await?).close_session(request).await
         {

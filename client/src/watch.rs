@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::session::watches::{WatchMessage, WatchSender};
-use crate::session::{Control, JobKind, ReadOrder, SharedState};
+use crate::session::{Access, Control, JobKind, ReadOrder, Session};
 
 /// The default of [`WatchCall::capacity`].
 const CAPACITY: usize = 1024;
@@ -130,7 +130,7 @@ impl<'a> WatchCall<'a> {
         };
         let request = ReadRequest::AddWatch { id: WatchId(0), path: path.clone(), kind, since, with_value };
         let (sender, listener) = listen(client, path, kind, since, with_value, capacity);
-        let receiver = client.handle.submit(JobKind::Read(request, consistency, order, Some(sender)));
+        let receiver = client.submit(JobKind::Read(request, consistency, order, Some(sender)));
         Pending::new(receiver, move |response| response.map(|_| Watch { listener, is_over: false }))
     }
 }
@@ -144,8 +144,8 @@ impl IntoFuture for WatchCall<'_> {
     }
 }
 
-/// A persistent watch: a stream of events in zxid order, without loss or duplicates across reconnects. The
-/// stream ends with an error when the session ends or the client loses permission to watch.
+/// A persistent watch: a stream of events in zxid order, without loss or duplicates across reconnects and
+/// sessions. The stream ends with an error when the [client's calls fail](Client), or it loses permission to watch.
 ///
 /// A watch does not keep the session alive; a [`Client`] does.
 ///
@@ -219,7 +219,7 @@ pub struct OneShot {
 impl OneShot {
     /// Returns whether an event or an error has arrived.
     pub(crate) fn has_fired(&self) -> bool {
-        !self.listener.queue.is_empty() || self.listener.shared.ended.get().is_some()
+        !self.listener.queue.is_empty() || self.listener.session.ended.get().is_some()
     }
 
     /// Returns true if the watched node is known to be unchanged up to the end of transaction `zxid`. Sends no
@@ -270,7 +270,7 @@ impl<T: 'static> AndWatch<'_, T> {
     fn queue(self, order: ReadOrder) -> Pending<(T, OneShot)> {
         let AndWatch { client, request, path, kind, consistency, finish } = self;
         let (sender, listener) = listen(client, path, kind, None, false, 1);
-        let receiver = client.handle.submit(JobKind::Read(request, consistency, order, Some(sender)));
+        let receiver = client.submit(JobKind::Read(request, consistency, order, Some(sender)));
         Pending::new(receiver, move |response| Ok((finish(response)?, OneShot { listener })))
     }
 }
@@ -289,7 +289,7 @@ impl<T: 'static> IntoFuture for AndWatch<'_, T> {
 struct Listener {
     key: u64,
     queue: mpsc::Receiver<WatchMessage>,
-    shared: Arc<SharedState>,
+    session: Arc<Session>,
     control: mpsc::WeakUnboundedSender<Control>,
     chroot: Chroot,
     with_value: bool,
@@ -305,11 +305,11 @@ fn listen(
 ) -> (WatchSender, Listener) {
     // One extra slot is reserved for the `Paused` notification.
     let (sender, queue) = mpsc::channel(capacity + 1);
-    let key = client.handle.next_watch_key();
+    let key = client.handle.next_key();
     let listener = Listener {
         key,
         queue,
-        shared: client.handle.shared.clone(),
+        session: client.chosen(Access::Read).into_owned(),
         control: client.handle.control.downgrade(),
         chroot: client.chroot.clone(),
         with_value,
@@ -329,7 +329,7 @@ impl Listener {
                     continue;
                 }
                 // The queue was full when the session ended, so the task could not enqueue the error.
-                None => Err(self.shared.ended.get().cloned().unwrap_or(Error::Closed)),
+                None => Err(self.session.ended.get().cloned().unwrap_or(Error::Closed)),
             });
         }
     }

@@ -1,6 +1,6 @@
 //! An in-process member, on which the SDK's tests and documentation examples run.
 
-mod features;
+mod calls;
 mod member;
 
 use std::time::Duration;

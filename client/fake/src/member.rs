@@ -28,7 +28,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::features::Features;
+use crate::calls::Calls;
 
 const MEMBER: MemberId = MemberId(1);
 
@@ -51,7 +51,7 @@ impl Drop for Fake {
 /// The faults that a test can inject.
 #[derive(Default)]
 pub struct Faults {
-    /// Rejects every `Connect`.
+    /// Rejects every `Connect` and probe.
     pub reject_connects: AtomicBool,
     /// Delays the handling of every `Connect`, in milliseconds.
     pub connect_delay_ms: AtomicU64,
@@ -106,15 +106,8 @@ impl Fake {
             }),
             faults: Faults { writes_until_cut: AtomicU64::new(u64::MAX), ..Faults::default() },
         });
-        let service = v1::session_server::SessionServer::new(SessionService(member.clone()));
-        let task = tokio::spawn(async move {
-            let incoming = TcpListenerStream::new(listener);
-            let served = tonic::transport::Server::builder()
-                .add_service(service)
-                .add_service(Features)
-                .serve_with_incoming(incoming);
-            served.await.expect("the fake serves until it is aborted");
-        });
+        let served = member.router().serve_with_incoming(TcpListenerStream::new(listener));
+        let task = tokio::spawn(async { served.await.expect("the fake serves until it is aborted") });
         Fake { address, member, task }
     }
 
@@ -126,14 +119,8 @@ impl Fake {
         let path = std::env::temp_dir().join(format!("quorate-fake-{:x}", fastrand::u64(..)));
         let listener = tokio::net::UnixListener::bind(&path).expect("the path is free");
         let mut fake = Fake::start().await;
-        let service = v1::session_server::SessionServer::new(SessionService(fake.member.clone()));
         let incoming = tokio_stream::wrappers::UnixListenerStream::new(listener);
-        let mut served = Box::pin(
-            tonic::transport::Server::builder()
-                .add_service(service)
-                .add_service(Features)
-                .serve_with_incoming(incoming),
-        );
+        let mut served = Box::pin(fake.member.router().serve_with_incoming(incoming));
         fake.task.abort();
         fake.address = format!("unix:{}", path.display());
         // A paused clock jumps to the next timer whenever tasks wait for I/O. This timer keeps the jumps short.
@@ -158,6 +145,21 @@ impl Fake {
 }
 
 impl Member {
+    fn router(self: &Arc<Self>) -> tonic::transport::server::Router {
+        tonic::transport::Server::builder()
+            .add_service(v1::session_server::SessionServer::new(SessionService(self.clone())))
+            .add_service(Calls::<true>(self.clone()))
+            .add_service(Calls::<false>(self.clone()))
+    }
+
+    /// Responds to a probe. The fake has no timers, so there is nothing to extend.
+    pub(crate) fn renew(&self, session: SessionId) -> Result<(), Rejection> {
+        if self.faults.reject_connects.load(Ordering::SeqCst) {
+            return Err(Rejection::new(ErrorKind::Unavailable, "injected probe failure"));
+        }
+        self.lock().state.session(session).map(drop).ok_or_else(|| ErrorKind::SessionExpired.into())
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().expect("no test panics while it holds the lock")
     }

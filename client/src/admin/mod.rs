@@ -72,7 +72,7 @@ impl ClientBuilder {
             failover,
             endpoints: self.endpoints.clone(),
             credentials: self.options.credentials.clone(),
-            compression: self.compression,
+            compression: self.options.compression,
             timeout,
             timeouts: Timeouts::new(timeout),
             time: None,

@@ -198,8 +198,11 @@ impl Builder {
 
     async fn start(self, connections: Connections) -> Result<Balanced> {
         let denial = Arc::new(ArcSwapOption::empty());
-        let subscription =
-            Subscription { client: self.client, service: self.service, denial: denial.clone() };
+        let subscription = Subscription {
+            client: self.client.attached().await?,
+            service: self.service,
+            denial: denial.clone(),
+        };
         let subscriber = subscription.follow().await?;
         let changed = Arc::new(Notify::new());
         let freed = Arc::new(Notify::new());

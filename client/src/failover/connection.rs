@@ -64,27 +64,21 @@ impl Target {
         };
         let endpoint = Endpoint::from_shared(url)
             .map_err(|error| Error::BadArguments(format!("endpoint {name:?}: {error}")))?
-            // The connect timeout is doubled, because name resolution and the TLS handshake take several
-            // round trips.
-            .connect_timeout(keep_alive_timeout * 2)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(keep_alive_timeout / PINGS_PER_TIMEOUT)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
         tls.apply(&endpoint)?;
         let dialed = Arc::new(AtomicUsize::new(fastrand::u16(..).into()));
-        Ok(Target { name: name.into(), endpoint, tls: tls.clone(), keep_alive_timeout, dialed })
+        let target = Target { name: name.into(), endpoint, tls: tls.clone(), keep_alive_timeout, dialed };
+        Ok(target.with_keep_alive_timeout(keep_alive_timeout))
     }
 
-    /// Pings only if the response to a heartbeat is late, provided that heartbeats are frequent enough to keep the
-    /// socket open.
-    pub(super) fn expect_heartbeats(&mut self, interval: Duration) {
-        if interval <= self.keep_alive_timeout * 3 / 4 {
-            let response_time = self.keep_alive_timeout / 7;
-            let ping_interval = (interval + response_time).max(self.keep_alive_timeout / PINGS_PER_TIMEOUT);
-            self.endpoint = self.endpoint.clone().http2_keep_alive_interval(ping_interval);
-        }
+    pub(super) fn with_keep_alive_timeout(self, keep_alive_timeout: Duration) -> Target {
+        // The connect timeout is doubled, because name resolution and the TLS handshake take several round trips.
+        let endpoint = self.endpoint.connect_timeout(keep_alive_timeout * 2);
+        let endpoint = endpoint.http2_keep_alive_interval(keep_alive_timeout / PINGS_PER_TIMEOUT);
+        Target { endpoint, keep_alive_timeout, ..self }
     }
 
     /// Connects, and waits for the member's first bytes.
@@ -234,17 +228,7 @@ impl Connection {
         self.traffic.received()
     }
 
-    /// Returns whether the connection has transferred more than pings in the `elapsed` time since it had `received` that
-    /// many bytes.
-    pub(crate) fn has_progressed_since(&self, received: u64, elapsed: Duration) -> bool {
-        let bytes = self.received() - received;
-        // Over a long time, pings add up too.
-        let bytes_min = PROGRESS_MIN * elapsed.as_secs().max(1);
-        // During an upload, the member sends only small window updates.
-        bytes >= bytes_min || bytes > 0 && self.traffic.upload_time() >= TICK
-    }
-
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         *self.traffic.phase.borrow() == Phase::Open
     }
 }

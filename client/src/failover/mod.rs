@@ -1,5 +1,5 @@
-//! Chooses a cluster member to connect to, and fails over to another when it fails. Both client sessions and
-//! the CLI use this module.
+//! Chooses a cluster member to connect to, and fails over to another when it fails. The CLI's calls and
+//! a client's first connection use this module.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -114,10 +114,29 @@ impl Failover {
         })
     }
 
-    /// Lets a session's heartbeats take the place of pings.
-    pub(crate) fn with_heartbeats(mut self, interval: Duration) -> Failover {
-        self.targets.iter_mut().for_each(|target| target.expect_heartbeats(interval));
+    /// Sets how long a connection may be silent.
+    pub(crate) fn with_keep_alive_timeout(mut self, timeout: Duration) -> Failover {
+        self.targets =
+            self.targets.into_iter().map(|target| target.with_keep_alive_timeout(timeout)).collect();
         self
+    }
+
+    /// Rotates the order so that the endpoint of `connection` is first.
+    pub(crate) fn starting_at(mut self, connection: &Connection) -> Failover {
+        let rank = self.order.iter().position(|index| *index == connection.index);
+        self.order.rotate_left(rank.unwrap_or(0));
+        self
+    }
+
+    pub(crate) fn endpoints(&self) -> usize {
+        self.order.len()
+    }
+
+    /// Connects to the endpoint at `rank` in the order, which wraps around.
+    pub(crate) fn dial(&self, rank: usize) -> impl Future<Output = Result<Connection, ConnectError>> + use<> {
+        let index = self.order[rank % self.order.len()];
+        let target = self.targets[index].clone();
+        async move { target.connect(index).await }
     }
 
     /// Shuffles the endpoint order, which spreads clients over the members.

@@ -12,7 +12,6 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -34,7 +33,7 @@ use crate::client::Client;
 use crate::error::{Error, Result, if_exists, rejected};
 use crate::failover::Backoff;
 use crate::pending::Pending;
-use crate::session::OnDenial;
+use crate::session::{Hold, Holding, OnDenial};
 use crate::watch::{NodeEvent, OneShot};
 
 /// A pending `exists` request with a one-shot watch.
@@ -47,6 +46,8 @@ pub(super) struct Contender {
     parent: String,
     created: Created,
     is_deleted: AtomicBool,
+    /// Stops the client's writes if the session ends first.
+    pub(super) hold: Hold,
     loss_watch: Resumable<Error>,
     loss: OnceLock<Error>,
 }
@@ -55,6 +56,7 @@ impl Contender {
     /// Joins the wait queue of a lock or election by creating an ephemeral sequential node under `parent`.
     /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
+        let client = &client.attached().await?;
         loop {
             match if_exists(Contender::create(client, parent, CONTENDER, data.clone()).await)? {
                 Some(contender) => return Ok(contender),
@@ -70,11 +72,14 @@ impl Contender {
         prefix: &str,
         data: Bytes,
     ) -> Result<Contender> {
+        let client = client.attached().await?;
+        let hold = client.session.hold(Holding::Guard);
         let create = client.create(&join(parent, prefix), data).mode(CreateMode::EphemeralSequential);
         let created =
             PendingCreate { client: client.clone(), pending: Some(create.send()) }.await_created().await?;
         Ok(Contender {
-            client: client.clone(),
+            client,
+            hold,
             parent: parent.into(),
             created,
             is_deleted: false.into(),
@@ -196,13 +201,7 @@ impl Contender {
         let Some(deleted_at) = self.wait_for_deletion_with(of_holder, holder).await? else {
             return Ok(false);
         };
-        Ok(own_change.is_unchanged_through(deleted_at).await && !self.remaining().is_zero())
-    }
-
-    /// Returns how long the node counts as alive without another heartbeat.
-    pub(super) fn remaining(&self) -> Duration {
-        let deadline = *self.client.deadline().borrow();
-        deadline.saturating_duration_since(Instant::now() + self.client.session_timeout() / 10)
+        Ok(own_change.is_unchanged_through(deleted_at).await && !self.client.session.remaining().is_zero())
     }
 
     /// Waits until one of the predecessors called `names` has been deleted.
@@ -263,6 +262,7 @@ impl Contender {
     /// Queues the same deletion as dropping does, and returns a future for its result.
     pub(super) fn delete(&self) -> Pending<()> {
         self.is_deleted.store(true, Ordering::Relaxed);
+        self.hold.release();
         self.client.clean_up(self.path(), self.token(), OnDenial::CloseSession)
     }
 
@@ -315,7 +315,7 @@ impl Drop for PendingCreate {
 }
 
 /// Waits until the node that was created at `token` is deleted or the session ends, and returns the reason.
-async fn wait_for_loss(client: Client, path: String, token: Zxid) -> Error {
+pub(super) async fn wait_for_loss(client: Client, path: String, token: Zxid) -> Error {
     // A recreated parent may hold another node with the same name.
     let is_own = |stat: Option<Stat>| stat.is_some_and(|stat| stat.czxid == token);
     let exists = || client.exists(&path).consistency(Consistency::Session);

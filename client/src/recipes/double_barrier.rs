@@ -59,21 +59,21 @@ impl DoubleBarrier {
     pub async fn enter(&self) -> Result<DoubleBarrierGuard> {
         let (members, ready) = (join(&self.path, "members"), join(&self.path, "ready"));
         let member = Contender::join(&self.client, &members, Bytes::new()).await?;
+        let client = &member.client().clone();
         loop {
-            let (stat, created) =
-                self.client.exists(&ready).consistency(Consistency::Session).and_watch().await?;
+            let (stat, created) = client.exists(&ready).consistency(Consistency::Session).and_watch().await?;
             if let Some(Stat { czxid: round, .. }) = stat {
                 if round > member.token() {
                     return Ok(DoubleBarrierGuard { member, members, ready, round });
                 }
                 // This `ready` node belongs to an earlier round. Wait for that round to end.
-                end_round(&self.client, &members, &ready, round).await?;
+                end_round(client, &members, &ready, round).await?;
                 continue;
             }
-            let entered = self.client.exists(&members).consistency(Consistency::Session).into_future();
+            let entered = client.exists(&members).consistency(Consistency::Session).into_future();
             member.check_own_node().await?;
             if entered.await?.is_some_and(|stat| stat.num_children as usize >= self.members) {
-                match self.client.create(&ready, Bytes::new()).await {
+                match client.create(&ready, Bytes::new()).await {
                     Ok(_) => {}
                     Err(error) if error.kind() == ErrorKind::NodeExists => {}
                     Err(error) => return Err(error),

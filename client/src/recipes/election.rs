@@ -13,6 +13,7 @@ use super::MonitoredGuard;
 use super::contender::{Contender, require_stat, wait_for_event, watch_children};
 use super::nearest::{AFTER_ALL, is_sdk_name};
 use super::resumable::Resumable;
+use super::retries::Retries;
 use crate::calls::lists;
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
@@ -78,6 +79,68 @@ impl Election {
                     if matches!(error.kind(), ErrorKind::GuardFailed | ErrorKind::NoNode)
                         && contender.is_queue_deleted().await? => {}
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Runs `job` while this client leads, and returns its result. The job gets the fencing token. If the leadership is
+    /// lost, the job's future is dropped before another client can lead, and this client campaigns again.
+    ///
+    /// ```
+    /// # quorate_fake::with_client(async |client| {
+    /// let election = quorate::recipes::Election::new(&client, "/leader/billing");
+    /// let job = |token| client.transaction().guard_lock("/leader/billing", token).create("/bill", "").into_future();
+    /// election.lead("host-1", job).await?;
+    /// # Ok(())
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// The error of a job that has failed while it was leading, or that of [`Election::keep_campaigning`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the job and resigns.
+    pub async fn lead<T, E, F>(&self, value: impl Into<Bytes>, mut job: impl FnMut(Zxid) -> F) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let (value, mut has_led) = (value.into(), false);
+        loop {
+            let guard = self.keep_campaigning(value.clone(), has_led).await?.monitored();
+            has_led = true;
+            let outcome = tokio::select! {
+                biased;
+                error = guard.lost() => {
+                    tracing::warn!(path = self.path, %error, "the leadership is lost; campaigning again");
+                    continue;
+                }
+                outcome = job(guard.token()) => outcome,
+            };
+            // A job that has failed may have noticed the loss first.
+            if guard.release().await.is_ok() || outcome.is_ok() {
+                return outcome;
+            }
+        }
+    }
+
+    /// Like [`Election::campaign`], but waits through outages and expiries. A client that `has_led` also waits through a
+    /// denial or a full budget.
+    ///
+    /// # Errors
+    /// Fails if the client was closed, or the cluster rejects the candidacy.
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the candidacy.
+    pub async fn keep_campaigning(&self, value: impl Into<Bytes>, has_led: bool) -> Result<Leadership> {
+        let (value, mut retries) = (value.into(), Retries::new("cannot campaign", &self.path));
+        loop {
+            let campaign = async {
+                Election::new(&self.client.ensure_session().await?, &self.path).campaign(value.clone()).await
+            };
+            match campaign.await {
+                Ok(leadership) => return Ok(leadership),
+                Err(error) => retries.wait_after(error, has_led).await?,
             }
         }
     }

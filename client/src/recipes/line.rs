@@ -1,4 +1,4 @@
-//! Orders the tasks of one session that wait at the same path, so that only the first few talk to the cluster.
+//! Orders the tasks of one client that wait at the same path, so that only the first few talk to the cluster.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use quorate_core::id::Zxid;
 use tokio::sync::Notify;
 
 use crate::client::Client;
-use crate::session::SharedState;
+use crate::session::Shared;
 use crate::sync::locked;
 
 /// The recipe that a task waits for. Different recipes can use the same node.
@@ -21,13 +21,13 @@ pub(super) enum Recipe {
 type Key = (Recipe, String);
 type Line = BTreeMap<u64, Arc<Notify>>;
 
-/// A session's lines. A line exists only while it has a task.
+/// A client's lines. A line exists only while it has a task.
 #[derive(Debug, Default)]
 pub(crate) struct Lines(Mutex<HashMap<Key, Line>>);
 
 /// A task's place in a line. Dropping it lets the next task proceed.
 pub(super) struct Place {
-    session: Arc<SharedState>,
+    session: Arc<Shared>,
     key: Key,
     rank: u64,
 }

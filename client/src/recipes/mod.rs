@@ -4,7 +4,7 @@
 //!   fencing tokens;
 //! - [`Barrier`], [`DoubleBarrier`]: processes wait for a signal, or for each other;
 //! - [`Queue`], [`Counter`]: a work queue and an atomic counter;
-//! - [`Group`], [`TreeCache`]: group membership, and an in-memory copy of a subtree.
+//! - [`Group`], [`KeptNode`], [`TreeCache`]: group membership, an ephemeral node that returns, and an in-memory copy of a subtree.
 //!
 //! Locks and elections share contender.rs: each waiter is an ephemeral sequential node, whose czxid is its
 //! fencing token. A lost response leaves no orphaned node, because the session applies retried writes exactly
@@ -14,9 +14,11 @@
 mod barrier;
 mod contender;
 mod counter;
+mod delivery;
 mod double_barrier;
 mod election;
 mod group;
+mod kept_node;
 mod line;
 mod lock;
 mod monitored;
@@ -24,6 +26,7 @@ mod nearest;
 mod queue;
 mod read_write_lock;
 mod resumable;
+mod retries;
 mod semaphore;
 mod tree_cache;
 mod turn;
@@ -31,9 +34,11 @@ mod turn;
 pub use barrier::Barrier;
 pub(crate) use contender::require_stat;
 pub use counter::Counter;
+pub use delivery::Delivery;
 pub use double_barrier::{DoubleBarrier, DoubleBarrierGuard};
 pub use election::{Election, Leader, LeaderObserver, Leadership};
 pub use group::{Group, GroupObserver, Member, Membership};
+pub use kept_node::KeptNode;
 pub(crate) use line::Lines;
 pub use lock::{Lock, LockGuard};
 pub use monitored::MonitoredGuard;

@@ -63,13 +63,8 @@ impl MonitoredGuard {
     /// [`Error::SessionExpired`] once only a tenth of the session timeout was left; `GuardFailed` if another
     /// client deleted the holder's node; [`Error::Closed`] after a release; or the error that ended the session.
     pub fn check(&self) -> Result<()> {
-        let session = self.shared.contender.client().handle.shared.clone();
-        if let Some(error) = session.ended.get() {
-            self.shared.record(error.clone());
-        } else if session.closing.get().is_some() {
-            self.shared.record(Error::Closed);
-        } else if self.shared.contender.remaining().is_zero() {
-            self.shared.record(Error::SessionExpired);
+        if let Some(error) = self.shared.contender.client().session.loss() {
+            self.shared.record(error);
         }
         self.shared.loss.borrow().clone().map_or(Ok(()), Err)
     }
@@ -110,7 +105,7 @@ impl MonitoredGuard {
         let (held, token) = (self.check(), self.token());
         self.shared.record(Error::Closed);
         self.task.0.abort();
-        let session = self.shared.contender.client().handle.shared.clone();
+        let session = self.shared.contender.client().session.clone();
         let deletion = self.shared.contender.delete();
         async move {
             held?;
@@ -126,16 +121,18 @@ impl MonitoredGuard {
     }
 }
 
+impl Drop for MonitoredGuard {
+    fn drop(&mut self) {
+        // The aborted task drops the contender only later, and the client's next write must not fail meanwhile.
+        self.shared.contender.hold.release();
+    }
+}
+
 impl Shared {
     async fn monitor(self: Arc<Shared>) {
-        let expiry = async {
-            while !self.contender.remaining().is_zero() {
-                tokio::time::sleep(self.contender.remaining()).await;
-            }
-        };
         self.record(tokio::select! {
             error = self.contender.lost() => error,
-            () = expiry => Error::SessionExpired,
+            () = self.contender.client().session.lapsed() => Error::SessionExpired,
         });
     }
 

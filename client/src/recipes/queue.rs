@@ -5,35 +5,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
+use quorate_core::operations::work_queue::ITEM;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::contender::{wait_for_event, watch_children};
+use super::delivery::Delivery;
 use super::line::{Place, Recipe};
 use super::resumable::Resumable;
+use super::retries::Retries;
 use super::turn::Turn;
 use crate::client::Client;
 use crate::error::{Result, if_exists};
 use crate::watch::OneShot;
 use crate::{Child, ErrorKind, SessionState};
 
-const PREFIX: &str = "item-";
 /// The most items for which a consumer bids in one round trip.
 const BIDS_MAX: u32 = 256;
 /// How many races a consumer may lose after its deadline. Only one that cannot bid, as under a full quota, loses so many.
 const LATE_ATTEMPTS_MAX: u32 = 100;
 
-/// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
+/// A queue at a path, which clients in all languages can share. Every item is a node, and so takes memory on each member.
 ///
-/// ```
+/// ```no_run
 /// # quorate_fake::with_client(async |client| {
-/// use quorate::recipes::Queue;
-///
-/// let jobs = Queue::new(&client, "/jobs");
-/// jobs.put("first").await?;
-/// jobs.put("second").await?;
-/// assert_eq!(jobs.take().await?.data, "first");
+/// let jobs = quorate::recipes::Queue::new(&client, "/jobs");
+/// jobs.put("resize").await?;
+/// let job = jobs.receive().await?;
+/// client.transaction().create("/result", job.data().clone()).ack(&job).await?;
 /// # Ok(())
 /// # });
 /// ```
@@ -71,7 +71,7 @@ impl Queue {
     /// # Cancel safety
     /// If the future is dropped, the item may or may not have been added.
     pub async fn put(&self, data: impl Into<Bytes>) -> Result<Zxid> {
-        let (prefix, data) = (join(&self.path, PREFIX), data.into());
+        let (prefix, data) = (join(&self.path, ITEM), data.into());
         loop {
             let create = self.client.create(&prefix, data.clone()).mode(CreateMode::PersistentSequential);
             match if_exists(create.await)? {
@@ -79,6 +79,34 @@ impl Queue {
                 None => self.client.ensure_path(&self.path).await?,
             }
         }
+    }
+
+    /// Waits for the first free item, also through outages and expiries. The item returns to its place unless the
+    /// delivery is acknowledged.
+    ///
+    /// # Errors
+    /// `NoAuth` if the client may not read the queue, or create a child of its items. Also fails if the
+    /// [client does not continue](Client) after an expiry.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no item is lost.
+    pub async fn receive(&self) -> Result<Delivery> {
+        let mut retries = Retries::new("cannot receive an item", &self.path);
+        loop {
+            match async { Delivery::claim(self.client.attached().await?, &self.path, true).await }.await {
+                Ok(Some(delivery)) => return Ok(delivery),
+                Err(error) if !self.client.has_session() => return Err(error),
+                // The item was deleted before it could be read.
+                Err(error) if error.kind() == ErrorKind::NoNode => {}
+                Err(error) => retries.wait_after(error, false).await?,
+                Ok(None) => {}
+            }
+        }
+    }
+
+    /// Like [`Queue::receive`], but returns `None` if no item is free, and fails in an outage.
+    pub async fn try_receive(&self) -> Result<Option<Delivery>> {
+        Delivery::claim(self.client.attached().await?, &self.path, false).await
     }
 
     /// Waits for an item and returns it without removing it.
@@ -118,8 +146,8 @@ impl Queue {
     }
 
     /// Waits for an item and removes it, so that no other consumer gets it. If this process crashes before
-    /// processing the item, the item is lost. To avoid that, use [`Queue::peek`] and delete the item in the
-    /// transaction that processes it.
+    /// processing the item, the item is lost, which [`Queue::receive`] avoids. Use only one of the two on a
+    /// queue, because a waiting `take` does not notice an item that returns.
     ///
     /// # Errors
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the queue or delete its
@@ -163,7 +191,8 @@ impl Queue {
                             turn.unwrap_or_default().finish();
                             return Ok(Some(item));
                         }
-                        Err(error) if error.kind() == ErrorKind::GuardFailed => {}
+                        Err(error)
+                            if matches!(error.kind(), ErrorKind::GuardFailed | ErrorKind::NotEmpty) => {}
                         Err(error) => return Err(error),
                     }
                 }
@@ -181,7 +210,7 @@ impl Queue {
                 late_attempts += 1;
             } else if turn.is_none() {
                 turn = Some(
-                    until(deadline, Turn::wait(&self.client, &self.path, Some(PREFIX)))
+                    until(deadline, Turn::wait(&self.client, &self.path, Some(ITEM)))
                         .await
                         .unwrap_or_default(),
                 );
@@ -196,7 +225,7 @@ impl Queue {
         // Each bid also deletes this node, so that only one can succeed. Without it, the consumer keeps racing.
         let Ok(stake) = Turn::create_node(&self.client, &self.path).await else { return Ok(None) };
         let stake_path = join(&self.path, stake.name());
-        let list = self.client.list(&self.path).after(PREFIX).limit(count).with_stat().with_data();
+        let list = self.client.list(&self.path).after(ITEM).limit(count).with_stat().with_data();
         // The race for a single item reports any error that matters.
         let Ok(list) = list.await else { return Ok(None) };
         let mut bids = Vec::new();
@@ -215,9 +244,9 @@ impl Queue {
         outcome
     }
 
-    /// Returns `None` if the child is no item, or this client may not read it.
+    /// Returns `None` if the child is no item, another consumer has received it, or this client may not read it.
     fn item(&self, child: Child) -> Option<Item> {
-        let stat = child.stat.filter(|_| child.name.starts_with(PREFIX))?;
+        let stat = child.stat.filter(|stat| child.name.starts_with(ITEM) && stat.num_children == 0)?;
         Some(Item {
             path: join(&self.path, &child.name),
             token: stat.czxid,
@@ -259,7 +288,7 @@ impl Queue {
         let mut limit = 1u32;
         loop {
             let list = || {
-                let page = self.client.list(&self.path).after(PREFIX).limit(limit);
+                let page = self.client.list(&self.path).after(ITEM).limit(limit);
                 page.with_stat().with_data().consistency(consistency)
             };
             let (list, changed) = watch_children(&self.client, &self.path, list).await?;
@@ -272,7 +301,7 @@ impl Queue {
                 }
             };
             for child in list.children {
-                if !child.name.starts_with(PREFIX) {
+                if !child.name.starts_with(ITEM) {
                     return Ok((None, changed));
                 }
                 if let Some(item) = self.item(child) {

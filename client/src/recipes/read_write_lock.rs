@@ -93,11 +93,11 @@ impl ReadWriteLock {
 
     /// Returns the name of a writer that is ahead of `reader`, preferably the nearest.
     async fn writer_before(&self, reader: &Contender) -> Result<Option<String>> {
-        let own = reader.number()?;
+        let (client, own) = (reader.client(), reader.number()?);
         let near =
             own.checked_sub(NEAR + 1).map_or(CONTENDER.into(), |number| format!("{CONTENDER}{number:010}"));
-        let page = |after: &str, limit| self.client.list(&self.path).after(after).limit(limit).with_data();
-        let pages = lists(&self.client, &[page("", 1), page(AFTER_ALL, 1), page(&near, NEAR)]);
+        let page = |after: &str, limit| client.list(&self.path).after(after).limit(limit).with_data();
+        let pages = lists(client, &[page("", 1), page(AFTER_ALL, 1), page(&near, NEAR)]);
         reader.check_own_node().await?;
         let pages = pages.await?;
         let writer = last_writer(pages.iter().flat_map(|page| &page.children), own);
@@ -107,7 +107,7 @@ impl ReadWriteLock {
             return Ok(writer);
         }
         // Only the whole queue shows that a long run of readers has no writer before it.
-        let writers = list_except(&self.client, &self.path, READER);
+        let writers = list_except(client, &self.path, READER);
         reader.check_own_node().await?;
         Ok(last_writer(writers.await?.children.iter(), own))
     }

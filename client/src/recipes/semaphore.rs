@@ -1,19 +1,20 @@
 //! A fair distributed semaphore: a limited number of holders at a time.
 
 use quorate_core::id::Zxid;
-use quorate_core::operations::contenders::semaphore_data;
+use quorate_core::operations::contenders::{Sharing, check_permits, in_order, semaphore_data};
+use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 
 use super::MonitoredGuard;
 use super::contender::{Contender, wait_for_event};
 use super::line::{Place, Recipe};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, rejected};
 
 /// With more permits than this, a waiter watches the whole queue instead of single nodes.
 const WATCHES_MAX: usize = 128;
 
-/// A semaphore at a path. All clients must use the same number of permits.
+/// A semaphore at a path. While it has holders, it rejects a client with another number of permits.
 ///
 /// ```
 /// # quorate_fake::with_client(async |client| {
@@ -44,16 +45,13 @@ impl Semaphore {
     ///
     /// # Errors
     /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
-    /// represents this client in the wait queue. Fails with `BadArguments` if the semaphore has 0 permits.
+    /// represents this client in the wait queue. Fails with `BadArguments` if the semaphore has 0 permits, or
+    /// its holders use another number.
     ///
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire(&self) -> Result<Permit> {
-        if self.permits == 0 {
-            return Err(Error::BadArguments("a semaphore needs at least one permit".into()));
-        }
-        let contender =
-            Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
+        let contender = self.join().await?;
         if self.blockers(&contender).await?.is_none() {
             return Ok(Permit { contender });
         }
@@ -66,11 +64,18 @@ impl Semaphore {
         Ok(Permit { contender })
     }
 
+    async fn join(&self) -> Result<Contender> {
+        if self.permits == 0 {
+            return Err(Error::BadArguments("a semaphore needs at least one permit".into()));
+        }
+        Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await
+    }
+
     async fn wait(&self, contender: &Contender) -> Result<()> {
         loop {
             let mut changed = None;
             if self.permits > WATCHES_MAX {
-                let list = self.client.list(&self.path).limit(1).consistency(Consistency::Session);
+                let list = contender.client().list(&self.path).limit(1).consistency(Consistency::Session);
                 changed = Some(list.and_watch().await?.1);
             }
             match (self.blockers(contender).await?, changed) {
@@ -81,11 +86,28 @@ impl Semaphore {
         }
     }
 
-    /// Returns as many of the nearest predecessors as there are permits, or `None` if there are fewer. At least
-    /// one of them must leave before the contender has a permit.
+    /// Returns predecessors of which at least one must leave, or `None` if the contender has a permit.
     async fn blockers(&self, contender: &Contender) -> Result<Option<Vec<String>>> {
-        let mut ahead = contender.ahead(u32::try_from(self.permits).unwrap_or(u32::MAX)).await?;
-        Ok(ahead.len().checked_sub(self.permits).map(|surplus| ahead.split_off(surplus)))
+        let permits = u32::try_from(self.permits).unwrap_or(u32::MAX);
+        let ahead = contender.ahead(permits);
+        let list = contender.client().list(&self.path).with_data().consistency(Consistency::Session);
+        let (front, own) = (list.limit(permits).into_future(), contender.number()?);
+        let mut ahead = ahead.await?;
+        let front = in_order(front.await?.children, |child| &child.name);
+        let front =
+            Vec::from_iter(front.into_iter().filter(|(number, _)| *number < own).map(|(_, child)| child));
+        let data = |child: &Child| child.data.clone().unwrap_or_default();
+        if let Some(first) = front.first() {
+            check_permits(&self.path, self.permits, &data(first)).map_err(rejected)?;
+        }
+        // A contender with another number must first be rejected, or become the first and have this one rejected.
+        let sharing = Sharing::Permits(self.permits);
+        let blocks =
+            |(position, child): (usize, &Child)| sharing.waits_for(position, &child.name, &data(child));
+        Ok(match ahead.len().checked_sub(self.permits) {
+            Some(surplus) => Some(ahead.split_off(surplus)),
+            None => front.iter().enumerate().any(blocks).then_some(ahead),
+        })
     }
 
     /// Takes a permit if one is free, and returns `None` otherwise.
@@ -96,8 +118,7 @@ impl Semaphore {
     /// # Cancel safety
     /// Dropping the future removes this client from the semaphore's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
-        let contender =
-            Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
+        let contender = self.join().await?;
         if self.blockers(&contender).await?.is_none() {
             return Ok(Some(Permit { contender }));
         }

@@ -28,7 +28,7 @@ impl Registry {
     /// # Errors
     /// `BadArguments` for an invalid service name.
     pub fn ttl_check(&self, service: &str, id: &str, check: &str) -> Result<TtlCheck> {
-        let (service, failover) = (self.name(service)?, self.client.handle.failover());
+        let (service, failover) = (self.name(service)?, self.client.handle.shared.failover.clone());
         Ok(TtlCheck { registry: self.clone(), failover, service, instance: id.into(), check: check.into() })
     }
 
@@ -44,7 +44,7 @@ impl Registry {
         let send = |member: Connection| async move {
             RegistryClient::new(member.channel()).get_features(v1::GetFeaturesRequest {}).await
         };
-        match self.client.handle.failover().call(Retry::Read, self.timeouts(), send).await {
+        match self.client.handle.shared.failover.clone().call(Retry::Read, self.timeouts(), send).await {
             Ok(response) => {
                 Ok(std::time::Duration::from_millis(response.into_inner().restore_grace_ms.into()))
             }
@@ -66,7 +66,14 @@ impl Registry {
             let request = with_passwords(request.clone(), &request.credentials);
             async move { RegistryClient::new(member.channel()).set_mode(request).await }
         };
-        let response = self.client.handle.failover().call(Retry::MultiStepWrite, self.timeouts(), send).await;
+        let response = self
+            .client
+            .handle
+            .shared
+            .failover
+            .clone()
+            .call(Retry::MultiStepWrite, self.timeouts(), send)
+            .await;
         response.map(drop).map_err(|error| self.rejected(rejection(error)))
     }
 

@@ -75,7 +75,7 @@ pub(super) async fn read_once(client: Client, name: ServiceName) -> Result<Arc<S
 
 impl ServiceFollower {
     pub(super) async fn start(client: Client, name: ServiceName) -> Result<ServiceFollower> {
-        let mut source = Updater::new(client, name).await?;
+        let mut source = Updater::new(client.attached().await?, name).await?;
         source.read_all().await?;
         let view = Arc::new(ArcSwap::new(source.catch_up().await?));
         let (sender, changes) = watch::channel(None);
@@ -95,7 +95,10 @@ impl ServiceFollower {
                         source.needs_reload = true;
                         backoff.wait().await;
                     }
-                    Err(error) => break error,
+                    Err(error) => match source.continue_after(&client, error).await {
+                        Ok(next) => source = next,
+                        Err(error) => break error,
+                    },
                 }
             };
             sender.send_replace(Some(error));
@@ -108,6 +111,11 @@ impl ServiceFollower {
         self.view.load().service.clone()
     }
 
+    /// Returns whether updates are interrupted or have ended, so that the copy may be outdated.
+    pub fn is_stale(&self) -> bool {
+        !self.view.load().session.is_connected() || self.changes.borrow().is_some()
+    }
+
     /// Returns the newest known holders of the service's shards, or `None` if it is not sharded.
     pub fn shards(&self) -> Option<Arc<ShardMap>> {
         self.view.load().shards.clone()
@@ -118,9 +126,7 @@ impl ServiceFollower {
     /// # Errors
     /// Fails with `NoAuth` if the client may no longer read the service.
     ///
-    /// Fails if the session has ended. The local copy of the service is then no longer updated: call
-    /// [`Client::ensure_session`] and follow the service again. The load-balanced channels of the `balance`
-    /// module do this automatically.
+    /// Also fails if the [client does not continue](Client) after an expiry. The copy is then no longer updated.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -177,6 +183,25 @@ impl Updater {
             has_read: false,
             needs_reload: false,
         })
+    }
+
+    /// Returns an updater in the session with which `client` continues after `error`.
+    async fn continue_after(&mut self, client: &Client, mut error: Error) -> Result<Updater> {
+        let mut backoff = Backoff::default();
+        loop {
+            let next = client.continued_after(error).await?;
+            let start = async {
+                // After a restore, the instances must first register again.
+                tokio::time::sleep(next.registry().restore_grace().await?).await;
+                Updater::new(next, self.name.clone()).await
+            };
+            error = match start.await {
+                Ok(updater) => return Ok(Updater { needs_reload: true, ..updater }),
+                Err(error) if error.is_retryable() => Error::SessionExpired,
+                Err(error) => error,
+            };
+            backoff.wait().await;
+        }
     }
 
     /// Waits for a change, applies all events that have arrived, and returns the new version of the service.
@@ -254,7 +279,7 @@ impl Updater {
             shards: ShardMap::new(service.clone(), self.table.clone()).map(Arc::new),
             table: self.table.clone(),
             session: Liveness::of(&self.client),
-            own_instances: self.client.own_instances.clone(),
+            own_instances: self.client.handle.shared.own_instances.clone(),
             service,
         };
         self.last.insert(Arc::new(view)).clone()

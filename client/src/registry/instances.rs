@@ -42,7 +42,7 @@ impl Registry {
             })
         };
         let zxid = self.commit(plan).await?;
-        self.client.own_instances.record(service, &instance, zxid);
+        self.client.handle.shared.own_instances.record(service, &instance, zxid);
         Ok(zxid)
     }
 

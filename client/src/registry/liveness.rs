@@ -1,48 +1,35 @@
 //! Decides for how long a process may rely on its session.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use tokio::sync::watch;
+use std::time::Duration;
 
 use crate::client::Client;
-use crate::session::{SessionState, SharedState};
+use crate::session::{Access, Session, SessionState};
 
 /// Tracks a session without keeping it open.
 #[derive(Clone, Debug)]
 pub(crate) struct Liveness {
-    state: watch::Receiver<SessionState>,
-    deadline: watch::Receiver<Instant>,
-    shared: Arc<SharedState>,
+    session: Arc<Session>,
     /// The time that an owner gets to stop before another can start.
     pub(super) margin: Duration,
 }
 
 impl Liveness {
     pub(super) fn of(client: &Client) -> Liveness {
-        let margin = client.session_timeout() / 10;
-        Liveness {
-            state: client.state(),
-            deadline: client.deadline(),
-            shared: client.handle.shared.clone(),
-            margin,
-        }
+        Liveness { session: client.chosen(Access::Read).into_owned(), margin: client.session_timeout() / 10 }
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        *self.state.borrow() == SessionState::Connected
+        *self.session.state.borrow() == SessionState::Connected
     }
 
     /// Returns whether the session can be relied on. Reads the clock, and so is right immediately after a pause.
     pub(super) fn is_live(&self) -> bool {
-        !self.remaining().is_zero()
+        self.session.loss().is_none()
     }
 
     /// Returns how long the session stays live without another heartbeat.
     pub(super) fn remaining(&self) -> Duration {
-        if self.shared.closing.get().is_some() || self.shared.ended.get().is_some() {
-            return Duration::ZERO;
-        }
-        self.deadline.borrow().saturating_duration_since(Instant::now() + self.margin)
+        if self.is_live() { self.session.remaining() } else { Duration::ZERO }
     }
 }

@@ -83,7 +83,9 @@ impl Registry {
     /// Same as [`Registry::register`].
     pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<ManagedRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
-        let updater = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
+        let updater =
+            RegistrationTask::register(self.client.attached().await?.registry(), service.clone(), instance)
+                .await?;
         let (state, latest) = (updater.state.subscribe(), updater.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
         let task = self.client.handle.runtime.spawn(updater.run(stopped));

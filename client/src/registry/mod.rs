@@ -6,7 +6,7 @@
 //! use quorate::registry::Instance;
 //!
 //! let registry = client.registry();
-//! let registration = registry.register("orders", Instance::new("a-1", "10.0.0.1", 8080)).await?;
+//! let registration = registry.keep_registered("orders", Instance::new("a-1", "10.0.0.1", 8080)).await?;
 //! let mut orders = registry.follow("orders").await?;
 //! println!("{:?} serves customer 42", orders.locate("customer-42"));
 //! registration.deregister().await?;
@@ -57,6 +57,7 @@ pub use shards::{Lease, ShardEvent, ShardOptions, Shards};
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
+use crate::session::{Hold, Holding};
 
 /// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -83,8 +84,10 @@ impl Registry {
     /// Dropping the future may leave the instance registered until the session ends.
     pub async fn register(&self, service: &str, instance: Instance) -> Result<Registration> {
         let service = self.name(service)?;
-        let registered = self.put(&service, &instance, Some(self.client.session_id()), None).await?;
-        Ok(Registration { registry: self.clone(), service, id: instance.id, registered, is_deleted: false })
+        let registry = self.client.attached().await?.registry();
+        let _hold = registry.client.session.hold(Holding::PlainNode);
+        let registered = registry.put(&service, &instance, Some(registry.client.session_id()), None).await?;
+        Ok(Registration { registry, service, id: instance.id, registered, is_deleted: false, _hold })
     }
 
     /// Registers a persistent instance, which is not tied to a session and stays until it is deregistered. If
@@ -211,6 +214,7 @@ pub struct Registration {
     /// The zxid of this registration. It guards against removing a later registration with the same id.
     registered: Zxid,
     is_deleted: bool,
+    _hold: Hold,
 }
 
 impl Registration {

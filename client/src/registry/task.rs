@@ -68,7 +68,7 @@ impl RegistrationTask {
         Ok(RegistrationTask {
             state: watch::Sender::new(RegistrationState::Registered(registered)),
             latest: watch::Sender::new((registry.clone(), registered)),
-            owner: Some(registry.client.handle.shared.instances.subscribe()),
+            owner: Some(registry.client.session.instances.subscribe()),
             registry,
             service,
             instance,
@@ -231,9 +231,9 @@ impl RegistrationTask {
         }
         let marker = marker_path(&self.service, session, self.nonce);
         let registered = self.registry.attempt(&plan.with_owner_marker(&marker)).await?;
-        client.own_instances.record(&self.service, &self.instance, registered);
+        client.handle.shared.own_instances.record(&self.service, &self.instance, registered);
         self.sessions = VecDeque::from([session]);
-        self.owner = Some(client.handle.shared.instances.subscribe());
+        self.owner = Some(client.session.instances.subscribe());
         self.checked = registered;
         self.latest.send_replace((self.registry.clone(), registered));
         self.publish(RegistrationState::Registered(registered));

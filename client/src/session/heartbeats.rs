@@ -1,8 +1,7 @@
 //! A session's heartbeats, and the deadline until which they keep the session alive.
 //!
 //! The deadline is measured from when the last confirmed renewal was *sent*: a heartbeat, the `Connect` of a stream, or
-//! a call on another connection. The cluster starts its timer later, on receipt, so it cannot expire the session before
-//! this deadline.
+//! a probe. The cluster starts its timer later, on receipt, so it cannot expire the session before this deadline.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,114 +9,64 @@ use std::time::Duration;
 use quorate_proto::v1;
 use tokio::time::Instant;
 
-use crate::options::Options;
-
 /// The minimum number of heartbeats in one session timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
-/// A member gets the session timeout divided by this number to acknowledge a heartbeat. Over half of the session timeout
-/// is then left to move to another member.
-const ACKNOWLEDGEMENT_TIMEOUT_DIVISOR: u32 = 5;
+/// An idle client notices a frozen member only by a heartbeat, so a long session timeout must not make them rare.
+const INTERVAL_MAX: Duration = Duration::from_millis(2500);
 
-/// The heartbeats that are due or in flight, and the session's deadline.
+/// The heartbeats of one stream, and the session's deadline.
 #[derive(Debug)]
 pub(super) struct Heartbeats {
-    interval_max: Duration,
-    /// The timeout that the cluster has granted, or the requested one before that.
+    pub(super) interval: Duration,
     session_timeout: Duration,
-    deadline: Instant,
-    /// When the next heartbeat became due, if one is waiting to be sent.
-    unsent_due: Option<Instant>,
-    /// The heartbeats in flight on this connection, oldest first.
-    unacknowledged: VecDeque<Heartbeat>,
+    pub(super) deadline: Instant,
+    /// When the next heartbeat is due.
+    pub(super) due: Instant,
+    pub(super) has_unsent: bool,
+    /// The sequence numbers of the heartbeats in flight and the times at which they were sent, oldest first.
+    unacknowledged: VecDeque<(u64, Instant)>,
     last_sequence: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Heartbeat {
-    sequence: u64,
-    /// When the heartbeat became due. It may have been sent later.
-    due: Instant,
-    sent: Instant,
-}
-
 impl Heartbeats {
-    pub(super) fn new(options: &Options) -> Heartbeats {
+    /// Starts after a `Connect` that has renewed the session. `interval` is the one that the application has set.
+    pub(super) fn new(session_timeout: Duration, interval: Duration, connect_sent_at: Instant) -> Heartbeats {
+        let interval = interval.min(session_timeout / HEARTBEATS_PER_TIMEOUT).min(INTERVAL_MAX);
         Heartbeats {
-            interval_max: options.heartbeat_interval,
-            session_timeout: options.session_timeout,
-            deadline: Instant::now(),
-            unsent_due: None,
+            interval,
+            session_timeout,
+            deadline: connect_sent_at + session_timeout,
+            due: connect_sent_at + interval,
+            has_unsent: false,
             unacknowledged: VecDeque::new(),
             last_sequence: 0,
         }
     }
 
-    /// Starts over on a new connection, whose `Connect` has renewed the session.
-    pub(super) fn restart(&mut self, session_timeout: Duration, connect_sent_at: Instant) {
-        self.session_timeout = session_timeout;
-        self.deadline = connect_sent_at + session_timeout;
-        self.unsent_due = None;
-        self.unacknowledged.clear();
-    }
-
-    pub(super) fn session_timeout(&self) -> Duration {
-        self.session_timeout
-    }
-
-    pub(super) fn deadline(&self) -> Instant {
-        self.deadline
-    }
-
-    pub(super) fn interval(&self) -> Duration {
-        self.interval_max.min(self.session_timeout / HEARTBEATS_PER_TIMEOUT)
-    }
-
-    pub(super) fn acknowledgement_timeout(&self) -> Duration {
-        self.session_timeout / ACKNOWLEDGEMENT_TIMEOUT_DIVISOR
-    }
-
-    /// Returns when the next renewal is overdue, if its heartbeat follows the last renewal after one interval.
-    pub(super) fn renewal_overdue_at(&self) -> Instant {
-        self.deadline + self.interval() + self.acknowledgement_timeout() - self.session_timeout
-    }
-
-    /// Returns when the acknowledgement of the oldest heartbeat is overdue, whether or not that was sent yet.
-    pub(super) fn acknowledgement_overdue_at(&self) -> Option<Instant> {
-        let due = self.unacknowledged.front().map(|heartbeat| heartbeat.due).or(self.unsent_due)?;
-        Some(due + self.acknowledgement_timeout())
-    }
-
-    /// Adds a heartbeat to the next frame, unless one is waiting already.
-    pub(super) fn schedule(&mut self) {
-        self.unsent_due.get_or_insert_with(Instant::now);
-    }
-
-    pub(super) fn has_unsent(&self) -> bool {
-        self.unsent_due.is_some()
+    /// Adds a heartbeat to the next frame.
+    pub(super) fn schedule(&mut self, now: Instant) {
+        self.has_unsent = true;
+        self.due = now + self.interval;
     }
 
     /// Returns the heartbeat that is waiting, and records that it is sent now.
-    pub(super) fn take_unsent(&mut self) -> Option<v1::Heartbeat> {
-        let due = self.unsent_due.take()?;
-        self.last_sequence += 1;
-        let sequence = self.last_sequence;
-        self.unacknowledged.push_back(Heartbeat { sequence, due, sent: Instant::now() });
-        Some(v1::Heartbeat { sequence })
+    pub(super) fn take_unsent(&mut self, now: Instant) -> Option<v1::Heartbeat> {
+        std::mem::take(&mut self.has_unsent).then(|| {
+            self.last_sequence += 1;
+            self.unacknowledged.push_back((self.last_sequence, now));
+            v1::Heartbeat { sequence: self.last_sequence }
+        })
     }
 
     /// Removes an acknowledged heartbeat and all older ones. Returns when it was sent, or `None` if a later
     /// acknowledgement has overtaken this one.
     pub(super) fn acknowledge(&mut self, sequence: u64) -> Option<Instant> {
-        while let Some(oldest) = self.unacknowledged.front().copied() {
-            if oldest.sequence > sequence {
-                break;
-            }
-            self.unacknowledged.pop_front();
-            if oldest.sequence == sequence {
-                return Some(oldest.sent);
-            }
-        }
-        None
+        let index = self.unacknowledged.iter().position(|(sent, _)| *sent == sequence)?;
+        self.unacknowledged.drain(..=index).next_back().map(|(_, sent)| sent)
+    }
+
+    pub(super) fn is_any_in_flight(&self) -> bool {
+        self.has_unsent || !self.unacknowledged.is_empty()
     }
 
     /// Extends the deadline by a confirmed renewal that was sent at `sent`.

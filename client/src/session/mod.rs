@@ -1,45 +1,51 @@
-//! The client side of a session: a background task that owns the gRPC stream to a cluster member, and the
+//! The client side of sessions: a background task that owns the gRPC stream to a cluster member, and the
 //! handle through which callers reach that task.
 //!
+//! - [`task`]: sends, receives, keeps the session alive, and opens the next one;
 //! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
-//! - [`watches`]: the registered watches, and how far each has got in the event stream;
-//! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
+//! - [`watches`] and [`claims`]: what the member keeps for the stream;
 //! - [`heartbeats`]: the heartbeats in flight, and the session's deadline;
-//! - [`member_search`]: decides when to leave a slow member;
-//! - [`events`]: publishes the changes of the session's state;
-//! - [`owner`]: owns a client's successive sessions.
+//! - [`rule`]: decides when to change members, and [`members`] has the connections to them;
+//! - [`succession`]: decides which session a call uses, for which it needs the [`plain_nodes`];
+//! - [`events`]: publishes the changes of a session's state.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! exits when the last reference to its [`Handle`] is dropped.
 
+pub(crate) mod claims;
 mod events;
 mod heartbeats;
-mod member_search;
-mod owner;
-pub(crate) mod requests;
-pub(crate) mod task;
+mod members;
+mod plain_nodes;
+mod requests;
+mod rule;
+mod succession;
+mod task;
 pub(crate) mod watches;
 
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use quorate_core::id::{SessionId, Zxid};
+use quorate_core::error::{Error as Rejection, ErrorKind};
+use quorate_core::id::Zxid;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
-use quorate_proto::v1::Lease;
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
-use crate::connector::Connector;
 use crate::credential::Credential;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, rejected};
 use crate::failover::Failover;
+use crate::options::Options;
+use crate::recipes::Lines;
+use crate::registry::OwnInstances;
 use crate::sync::locked;
 pub use events::SessionEvent;
-pub(crate) use owner::SessionOwner;
+use succession::Succession;
+pub(crate) use succession::{Access, Hold, Holding, Session};
 pub(crate) use task::open;
 use watches::WatchSender;
 
@@ -48,8 +54,8 @@ use watches::WatchSender;
 pub enum SessionState {
     /// Attached to a member.
     Connected,
-    /// Reconnecting. Requests are queued. Locks are still held, but may be lost at the session's deadline, so
-    /// pause any work that relies on them.
+    /// Reconnecting, or opening the next session. Requests are queued. Locks are still held, but may be lost at the
+    /// session's deadline, so pause any work that relies on them.
     Suspended,
     /// The session has expired: either the cluster ended it, or its deadline passed without a heartbeat
     /// response. In the second case the cluster may keep the session a little longer. Until then its
@@ -91,6 +97,20 @@ pub(crate) type Responder = oneshot::Sender<Result<Response>>;
 pub(crate) struct Job {
     pub(crate) kind: JobKind,
     pub(crate) respond: Responder,
+    /// The number of the session for which the request is meant.
+    session: u64,
+    scope: Scope,
+}
+
+/// What a request is tied to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The request of a pinned client, which ends with its session.
+    Session,
+    /// A request that ends with its session, because the application may rely on something that the session holds.
+    Holdings,
+    /// A request that may continue in the next session.
+    Client,
 }
 
 #[derive(Debug)]
@@ -125,9 +145,15 @@ pub(crate) enum ReadOrder {
     Relaxed,
 }
 
-/// A message from a watch's listener to the session task.
+/// A message to the task that does not wait behind requests.
 #[derive(Debug)]
 pub(crate) enum Control {
+    /// Opens the next session, if the last one has ended.
+    Open,
+    /// Claims an item of the work queue at a server path.
+    Claim { key: u64, session: u64, queue: String, notices: claims::NoticeSender },
+    /// Releases the claim with this key.
+    Release(u64),
     /// Removes the watch with this key, because the application has dropped the watch's receiver.
     Remove(u64),
     /// Resumes the watch with this key, which was paused because its event queue was full. The listener has
@@ -139,116 +165,124 @@ pub(crate) enum Control {
     Position(u64, oneshot::Sender<Option<quorate_core::id::Position>>),
 }
 
-/// Session properties that the task publishes to the handles.
-#[derive(Default)]
-pub(crate) struct SharedState {
-    pub(crate) session: AtomicU64,
-    pub(crate) timeout_ms: AtomicU64,
-    pub(crate) member: AtomicU64,
-    pub(crate) last_zxid: AtomicU64,
-    watch_keys: AtomicU64,
-    pub(crate) ended: OnceLock<Error>,
-    /// Names the session if it has ended for this client, but may still exist in the cluster.
-    unconfirmed: OnceLock<Lease>,
+/// What the task and the clones of a client share, through all their sessions.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) sessions: Succession,
+    /// For calls that do not go through the session's stream.
+    pub(crate) failover: Failover,
+    connect_timeout: Duration,
     /// Set while members reject the credential with which the session tries to reconnect.
     pub(crate) rejection: ArcSwapOption<Error>,
-    /// Set before a close is sent, because the cluster frees the session's locks before it responds.
-    pub(crate) closing: OnceLock<()>,
-    /// Has a receiver for each managed instance that this session may still own.
-    pub(crate) instances: watch::Sender<()>,
-    pub(crate) lines: crate::recipes::Lines,
+    /// Why the last attempt to open the latest session has failed.
+    failure: watch::Sender<Option<Rejection>>,
     /// The credentials that members have last accepted.
     credentials: Mutex<Vec<Credential>>,
+    keys: AtomicU64,
+    pub(crate) lines: Lines,
+    pub(crate) own_instances: Arc<OwnInstances>,
 }
 
-/// Omits the session's password and credentials.
-impl fmt::Debug for SharedState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut fields = f.debug_struct("SharedState");
-        fields.field("session", &self.session).field("ended", &self.ended).finish_non_exhaustive()
+impl Shared {
+    fn new(sessions: Succession, failover: Failover, options: &Options) -> Shared {
+        Shared {
+            sessions,
+            failover,
+            connect_timeout: options.connect_timeout,
+            rejection: ArcSwapOption::empty(),
+            failure: watch::Sender::default(),
+            credentials: Mutex::default(),
+            keys: AtomicU64::new(1),
+            lines: Lines::default(),
+            own_instances: Arc::default(),
+        }
     }
 }
 
-impl SharedState {
-    fn set_credentials(&self, credentials: &[Credential]) {
-        *locked(&self.credentials) = credentials.to_vec();
-    }
-}
-
-/// A handle to the session task. The task ends when the last reference to the handle is dropped.
+/// A handle to the task. The task ends when the last reference to the handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Handle {
     jobs: mpsc::Sender<Job>,
     pub(crate) control: mpsc::UnboundedSender<Control>,
-    pub(crate) state: watch::Receiver<SessionState>,
-    events: broadcast::Receiver<SessionState>,
-    pub(crate) deadline: watch::Receiver<Instant>,
-    pub(crate) shared: Arc<SharedState>,
-    connector: Connector,
-    /// The runtime that the session task runs on.
+    pub(crate) shared: Arc<Shared>,
+    /// The runtime that the task runs on.
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl Handle {
     /// Queues a request after all earlier ones, and returns the receiver for its response.
-    pub(crate) fn submit(&self, kind: JobKind) -> oneshot::Receiver<Result<Response>> {
-        let (respond, receiver) = oneshot::channel();
-        match self.jobs.try_send(Job { kind, respond }) {
-            Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(job)) => {
-                let limit = self.jobs.max_capacity();
-                // The receiver is still in scope, so this send cannot fail.
-                let _ = job.respond.send(Err(Error::TooManyRequests { limit }));
-            }
-            Err(mpsc::error::TrySendError::Closed(job)) => {
-                let _ = job.respond.send(Err(self.ended()));
-            }
-        }
-        receiver
-    }
-
-    /// Queues a cleanup write and returns its receiver. `Drop` implementations use this to delete their
-    /// node. If the queue is full, a spawned task waits for capacity, because the node would otherwise remain
-    /// until the session ends. There is at most one such task per dropped value.
-    pub(crate) fn submit_cleanup(
+    pub(crate) fn submit(
         &self,
-        operation: Operation,
-        on_denial: OnDenial,
+        kind: JobKind,
+        session: &Session,
+        scope: Scope,
     ) -> oneshot::Receiver<Result<Response>> {
         let (respond, receiver) = oneshot::channel();
-        match self.jobs.try_send(Job { kind: JobKind::Cleanup(operation, on_denial), respond }) {
+        // The receiver is still in scope, so no response can fail.
+        if let Some(error) = session.ended.get().filter(|_| scope != Scope::Client) {
+            let _ = respond.send(Err(error.clone()));
+            return receiver;
+        }
+        match self.jobs.try_send(Job { kind, respond, session: session.number, scope }) {
             Ok(()) => {}
-            Err(mpsc::error::TrySendError::Closed(job)) => drop(job.respond.send(Err(self.ended()))),
-            Err(mpsc::error::TrySendError::Full(job)) => {
+            Err(mpsc::error::TrySendError::Full(job)) if matches!(job.kind, JobKind::Cleanup(..)) => {
+                // The node would otherwise remain until the session ends. There is one such task for each dropped guard,
+                // and it ends with the client.
                 let jobs = self.jobs.clone();
-                let shared = self.shared.clone();
-                // The spawned task waits at most until the session ends. The cluster then deletes the
-                // ephemeral node anyway.
-                self.runtime.spawn(async move {
-                    if let (Err(unsent), Some(error)) = (jobs.send(job).await, shared.ended.get()) {
-                        drop(unsent.0.respond.send(Err(error.clone())));
-                    }
-                });
+                self.runtime.spawn(async move { drop(jobs.send(job).await) });
+            }
+            Err(mpsc::error::TrySendError::Full(job)) => {
+                let _ = job.respond.send(Err(Error::TooManyRequests { limit: self.jobs.max_capacity() }));
+            }
+            Err(mpsc::error::TrySendError::Closed(job)) => {
+                let _ = job.respond.send(Err(session.ended.get().cloned().unwrap_or(Error::Closed)));
             }
         }
         receiver
     }
 
-    /// Returns the reason why the session ended, or [`Error::Closed`] if the task's runtime shut down before
-    /// it recorded one.
-    pub(crate) fn ended(&self) -> Error {
-        self.shared.ended.get().cloned().unwrap_or(Error::Closed)
+    pub(crate) fn send_control(&self, control: Control) {
+        // If the task has ended, so has everything that the message could change.
+        let _ = self.control.send(control);
     }
 
-    /// Returns a `Failover`, for calls that do not go through the session's stream.
-    pub(crate) fn failover(&self) -> Failover {
-        self.connector.failover()
+    /// Waits until a member has accepted `session`, for at most the connect timeout.
+    pub(crate) async fn ensure_open(&self, session: &Session) -> Result<()> {
+        if session.is_open() {
+            return Ok(());
+        }
+        self.wait_until_open(session, Instant::now() + self.shared.connect_timeout).await
+    }
+
+    async fn wait_until_open(&self, session: &Session, give_up: Instant) -> Result<()> {
+        let (mut state, mut failures) = (session.state.clone(), self.shared.failure.subscribe());
+        self.send_control(Control::Open);
+        let permanent = async {
+            // Only an attempt that ends after this call counts, because the credential's file may have changed.
+            while failures.changed().await.is_ok() {
+                if let Some(error) = failures.borrow().clone().filter(is_permanent) {
+                    return Some(error);
+                }
+            }
+            None
+        };
+        tokio::select! {
+            biased;
+            _ = state.wait_for(|state| session.is_open() || state.is_over()) => {
+                if session.is_open() { Ok(()) } else { Err(Error::Closed) }
+            }
+            Some(error) = permanent => Err(rejected(error)),
+            () = tokio::time::sleep_until(give_up) => {
+                let last = self.shared.failure.borrow().as_ref().map(ToString::to_string);
+                Err(Error::Connect(last.unwrap_or_else(|| "no member has accepted the session in time".into())))
+            }
+        }
     }
 
     /// Returns whether `error` says that members have had no capacity for a replacement session.
     pub(crate) fn lacks_capacity(&self, error: &Error) -> bool {
         matches!(error, Error::Connect(_))
-            && *locked(&self.connector.last_failure) == Some(crate::ErrorKind::Overloaded)
+            && self.shared.failure.borrow().as_ref().is_some_and(|last| last.kind == ErrorKind::Overloaded)
     }
 
     /// Returns the configured credentials, and those added to the session since.
@@ -256,11 +290,16 @@ impl Handle {
         locked(&self.shared.credentials).clone()
     }
 
-    pub(crate) fn next_watch_key(&self) -> u64 {
-        self.shared.watch_keys.fetch_add(1, Ordering::Relaxed) + 1
+    /// Returns the key for a new watch or claim.
+    pub(crate) fn next_key(&self) -> u64 {
+        self.shared.keys.fetch_add(1, Ordering::Relaxed)
     }
+}
 
-    pub(crate) fn session_id(&self) -> SessionId {
-        SessionId(self.shared.session.load(Ordering::Relaxed))
-    }
+/// Returns whether every member would reject a handshake with this error.
+fn is_permanent(error: &Rejection) -> bool {
+    matches!(
+        error.kind,
+        ErrorKind::AuthFailed | ErrorKind::BadArguments | ErrorKind::TooLarge | ErrorKind::Unimplemented
+    )
 }

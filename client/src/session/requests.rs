@@ -15,7 +15,7 @@ use prost::Message;
 use quorate_core::id::WriteNumber;
 use quorate_proto::v1;
 
-use super::{OnDenial, ReadOrder, Responder};
+use super::{OnDenial, ReadOrder, Responder, Scope};
 use crate::credential::Credential;
 
 /// A request that has no response yet.
@@ -24,12 +24,13 @@ pub(crate) struct Entry {
     pub(crate) request: v1::Request,
     pub(crate) respond: Responder,
     pub(crate) purpose: Purpose,
+    pub(crate) scope: Scope,
     /// Whether the request was sent at least once. A write that was sent may have been applied.
     pub(crate) sent: bool,
     /// For a read that must not see later writes, the sequence number of the session's next write at the time
     /// when the read was queued. Once that write has been applied, the read must not be resent. `None` for
     /// all other requests.
-    next_write: Option<WriteNumber>,
+    pub(super) next_write: Option<WriteNumber>,
 }
 
 /// The effect that a response has on the session, besides being returned to the caller.
@@ -101,6 +102,7 @@ impl Requests {
         respond: Responder,
         purpose: Purpose,
         order: ReadOrder,
+        scope: Scope,
     ) {
         let xid = self.front + self.entries.len() as u64;
         request.xid = xid;
@@ -111,7 +113,7 @@ impl Requests {
         } else if order == ReadOrder::Strict {
             next_write = Some(self.next_write_number());
         }
-        self.entries.push_back(Some(Entry { request, respond, purpose, sent: false, next_write }));
+        self.entries.push_back(Some(Entry { request, respond, purpose, scope, sent: false, next_write }));
     }
 
     /// Returns the next batch of requests to send: at most `bytes_max` bytes, or a single larger request.
@@ -216,6 +218,7 @@ mod tests {
             oneshot::channel().0,
             Purpose::Call,
             ReadOrder::Strict,
+            Scope::Session,
         );
         number.0
     }
@@ -227,6 +230,7 @@ mod tests {
             oneshot::channel().0,
             Purpose::Call,
             order,
+            Scope::Session,
         );
     }
 
@@ -337,7 +341,7 @@ mod tests {
             let number = requests.next_write_number();
             let set = Operation::SetData { path: "/".into(), data: Some(data.clone()), version: -1 };
             let request = write_request(number, set).expect("a session may send this write");
-            requests.push(request, oneshot::channel().0, Purpose::Call, ReadOrder::Strict);
+            requests.push(request, oneshot::channel().0, Purpose::Call, ReadOrder::Strict, Scope::Session);
         }
         assert_eq!(requests.take_unsent(2500, |_, _| {}).len(), 2);
         assert_eq!(requests.take_unsent(10, |_, _| {}).len(), 1);

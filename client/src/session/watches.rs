@@ -72,6 +72,8 @@ struct Watch {
     gap: bool,
     /// Whether the listener's queue filled up and the listener has not resumed the watch yet.
     paused: bool,
+    /// Whether the watch continues in the client's next session.
+    outlives_session: bool,
 }
 
 /// The client-side state of all watches of a session.
@@ -90,7 +92,7 @@ pub(crate) struct Watches {
 impl Watches {
     /// Adds a watch before its registration request is sent, so that its first events can be routed to it.
     /// Returns the id that identifies the watch in that request and in the server's events.
-    pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
+    pub(crate) fn expect(&mut self, sender: WatchSender, outlives_session: bool) -> WatchId {
         let key = sender.key;
         let watch = Watch {
             position: sender.since,
@@ -100,6 +102,7 @@ impl Watches {
             was_registered: false,
             gap: false,
             paused: false,
+            outlives_session,
         };
         self.by_key.insert(key, watch);
         WatchId(self.assign_wire_id(key))
@@ -210,14 +213,8 @@ impl Watches {
                 }
             }
             Some(error) => {
-                let watch = self.by_key.get_mut(&key).expect("keys and by_key hold the same watches");
-                // A persistent watch continues from the present, and reports the gap once it is registered.
-                if error.kind == ErrorKind::WatchGap && !watch.sender.kind.is_one_shot() {
-                    watch.gap = true;
-                    watch.position = None;
+                if self.note_failure(key, Error::Refused { error: error.clone(), zxid }) {
                     self.reregister(key);
-                } else {
-                    self.deliver(key, WatchMessage::Failed(Error::Refused { error: error.clone(), zxid }));
                 }
             }
         }
@@ -258,13 +255,50 @@ impl Watches {
         }
     }
 
-    /// Ends all watches with the error that ended the session.
+    /// Ends all watches with an error.
     pub(crate) fn fail(&mut self, error: &Error) {
-        for (_, watch) in self.by_key.drain() {
+        self.end_session(error, false);
+    }
+
+    /// Ends the watches with the error that ended the session. If `may_continue` is set, those that outlive a session stay.
+    pub(crate) fn end_session(&mut self, error: &Error, may_continue: bool) {
+        for (_, watch) in self.by_key.extract_if(|_, watch| !(may_continue && watch.outlives_session)) {
             // If the queue is full, the listener looks up the error when it sees the queue close.
             let _ = watch.sender.queue.try_send(WatchMessage::Failed(error.clone()));
+            self.keys.remove(&watch.wire_id);
         }
-        self.keys.clear();
+        self.by_key.values_mut().for_each(|watch| watch.is_active = false);
+    }
+
+    /// Reports a gap to the watches that are ahead of a new session's `zxid`, because the cluster was set up again.
+    pub(crate) fn start_session(&mut self, zxid: Zxid) {
+        let is_ahead =
+            |watch: &Watch| watch.was_registered && watch.position.is_some_and(|reached| reached.zxid > zxid);
+        let ahead = self.by_key.iter().filter(|(_, watch)| is_ahead(watch)).map(|(key, _)| *key);
+        for key in Vec::from_iter(ahead) {
+            let error =
+                quorate_core::error::Error::new(ErrorKind::WatchGap, "the cluster has another history");
+            self.note_failure(key, Error::Refused { error, zxid });
+        }
+    }
+
+    /// Ends a watch that cannot be registered again. After a gap, a persistent watch instead continues from the present,
+    /// and reports the gap once it is registered. Returns whether it does.
+    fn note_failure(&mut self, key: u64, error: Error) -> bool {
+        let is_gap = error.kind() == ErrorKind::WatchGap;
+        let Some(watch) =
+            self.by_key.get_mut(&key).filter(|watch| is_gap && !watch.sender.kind.is_one_shot())
+        else {
+            self.deliver(key, WatchMessage::Failed(error));
+            return false;
+        };
+        watch.gap = true;
+        watch.position = None;
+        true
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
     }
 
     fn deliver(&mut self, key: u64, message: WatchMessage) {
@@ -394,7 +428,7 @@ mod tests {
         let (queue, _listener) = mpsc::channel(2);
         let (path, kind) = ("/b".to_owned(), WatchKind::Exists);
         let sender = WatchSender { key: KEY, path, kind, since: None, with_value: false, queue };
-        let WatchId(wire_id) = watches.expect(sender);
+        let WatchId(wire_id) = watches.expect(sender, false);
         watches.mark_registered(KEY, Zxid(5));
         let of_another_watch = event(wire_id + 1, 6);
         watches.event(&of_another_watch);
@@ -411,7 +445,7 @@ mod tests {
         let (queue, mut listener) = mpsc::channel(2);
         let (path, kind) = ("/a".to_owned(), WatchKind::Persistent);
         let sender = WatchSender { key: KEY, path, kind, since: None, with_value: false, queue };
-        let WatchId(wire_id) = watches.expect(sender);
+        let WatchId(wire_id) = watches.expect(sender, false);
         watches.mark_registered(KEY, Zxid(5));
         watches.event(&event(wire_id, 6));
         // The queue is full with one event, and the change log no longer covers the events after it.

@@ -129,7 +129,7 @@ async fn shards_report_their_events() -> Result<()> {
 #[tokio::test]
 async fn an_expired_session_is_reported_and_replaced() -> Result<()> {
     let fake = Fake::start().await;
-    let client = fake.client().await;
+    let client = fake.client().await.pinned();
     fake.member.expire(client.session_id());
     assert_eq!(in_busy_loop!(client.ended()), Error::SessionExpired);
     assert_ne!(in_busy_loop!(client.ensure_session())?.session_id(), client.session_id());

@@ -8,6 +8,7 @@ mod recipes;
 mod registry;
 mod session;
 mod shards;
+mod succession;
 mod tree_cache;
 mod watches;
 

@@ -714,7 +714,7 @@ async fn a_removed_group_member_does_not_change_a_new_member_with_the_same_path(
 #[tokio::test]
 async fn a_tree_cache_follows_its_subtree() {
     let fake = Fake::start().await;
-    let client = fake.client().await;
+    let client = fake.client().await.pinned();
     for path in ["/t", "/t/a", "/t/a/b", "/t/c", "/tx"] {
         client.create(path, path).await.expect("create should succeed");
     }

@@ -98,7 +98,7 @@ async fn a_transaction_is_all_or_nothing_and_names_the_failing_operation() {
 
 #[tokio::test]
 async fn writes_survive_lost_connections_and_take_effect_once() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let client = fake.client().await;
     client.create("/seq", "").await.expect("create should succeed");
 
@@ -219,7 +219,7 @@ async fn the_state_reports_a_disconnect_and_a_reconnect() {
 async fn a_session_without_a_member_ends_at_its_deadline() {
     let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
-    let client = fake.client_with_timeout(timeout).await;
+    let client = fake.client_with_timeout(timeout).await.pinned();
     client.create("/before", "").await.expect("create should succeed");
     fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     fake.member.cut_after(0);
@@ -250,7 +250,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
     let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
-    let client = fake.client_with_timeout(timeout).await;
+    let client = fake.client_with_timeout(timeout).await.pinned();
     // Acknowledged heartbeats keep the session alive for longer than one timeout.
     tokio::time::sleep(timeout * 2).await;
     assert_eq!(*client.state().borrow(), SessionState::Connected);
@@ -271,18 +271,27 @@ async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
 }
 
 #[tokio::test]
+async fn probes_renew_the_session_while_its_member_responds_only_to_requests() {
+    let fake = Fake::start_on_simulated_time().await;
+    let client = fake.client_with_timeout(SESSION_TIMEOUT).await.pinned();
+    let state = client.state();
+    fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
+    let began = Instant::now();
+    while began.elapsed() < 3 * SESSION_TIMEOUT {
+        client.exists("/").await.expect("the session should be alive");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(!state.has_changed().expect("the session task is running"), "a move discards work in progress");
+}
+
+#[tokio::test]
 async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
     let fake = Fake::start_on_simulated_time().await;
-    let timeout = SESSION_TIMEOUT;
-    let client = fake.client_with_timeout(timeout).await;
+    // The shortest timeout that members grant by default.
+    let timeout = Duration::from_secs(4);
+    let client = fake.client_with_timeout(timeout).await.pinned();
     let (session, mut state) = (client.session_id(), client.state());
     tokio::time::sleep(timeout / 4).await;
-    let reader = client.clone();
-    let reads = tokio::spawn(async move {
-        while reader.exists("/").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    });
     // First case: the reconnect succeeds, and the session survives.
     fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
     state.wait_for(|state| *state != SessionState::Connected).await.expect("an update should arrive");
@@ -298,7 +307,6 @@ async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
     let left = Instant::now();
     assert_eq!(client.ended().await, Error::SessionExpired);
     assert!(left.elapsed() >= timeout / 5, "only {:?} was left for failover", left.elapsed());
-    reads.await.expect("the task should not panic");
 }
 
 #[tokio::test]
@@ -337,7 +345,7 @@ async fn the_client_fails_over_in_time_if_the_member_stops_reading() {
 #[tokio::test]
 async fn a_session_that_the_cluster_ended_is_expired() {
     let fake = Fake::start().await;
-    let client = fake.client().await;
+    let client = fake.client().await.pinned();
     fake.member.expire(client.session_id());
     assert_eq!(client.ended().await, Error::SessionExpired);
     assert_eq!(client.get("/").await, Err(Error::SessionExpired));
@@ -376,7 +384,7 @@ async fn clones_share_one_replacement_session_with_all_credentials() {
 #[tokio::test]
 async fn concurrent_callers_share_one_attempt_to_open_a_session() {
     let fake = Fake::start().await;
-    let client = fake.client().await;
+    let client = fake.client().await.pinned();
     fake.member.expire(client.session_id());
     client.ended().await;
     fake.member.faults.connect_delay_ms.store(100, Ordering::SeqCst);

@@ -296,9 +296,9 @@ async fn a_dropped_watch_is_removed_at_the_member() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_session() {
+async fn a_pinned_watch_ends_with_its_session() {
     let fake = Fake::start().await;
-    let client = fake.client().await;
+    let client = fake.client().await.pinned();
     let mut watch = client.watch("/").recursive().await.expect("watch should succeed");
     fake.member.expire(client.session_id());
     assert_eq!(watch.next().await, Some(Err(quorate::Error::SessionExpired)));

@@ -141,7 +141,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
 }
 
 impl WorkloadContext {
-    /// Connects an SDK client, with all members as endpoints.
+    /// Connects an SDK client, with all members as endpoints. It is pinned, because the checkers reason about sessions.
     pub async fn connect(&self) -> quorate::Result<Client> {
         Client::builder()
             .endpoints(self.endpoints.clone())
@@ -149,6 +149,7 @@ impl WorkloadContext {
             .connect_timeout(Duration::from_secs(60))
             .connect()
             .await
+            .map(|client| client.pinned())
     }
 
     /// Opens a session over this run's protocol.

@@ -79,12 +79,13 @@ pub struct TreeCache {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnExpiry {
-    Stop,
+    FollowClient,
     Reload,
 }
 
 impl TreeCache {
-    /// Loads the subtree at `path` and keeps it up to date. The node need not exist yet.
+    /// Loads the subtree at `path` and keeps it up to date, also in the sessions with which the [client](Client)
+    /// continues. The node need not exist yet.
     ///
     /// # Errors
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the subtree.
@@ -92,19 +93,18 @@ impl TreeCache {
     /// # Cancel safety
     /// Dropping the future leaves nothing behind, but the next call starts over.
     pub async fn start(client: &Client, path: impl Into<String>) -> Result<TreeCache> {
-        TreeCache::open(client, path.into(), OnExpiry::Stop).await
+        TreeCache::open(client, path.into(), OnExpiry::FollowClient).await
     }
 
-    /// Like [`TreeCache::start`], but the cache survives the expiry of its session. It keeps its last state, and
-    /// loads the subtree again in a [new session](Client::ensure_session). It also recovers from a
-    /// rejected credential, and from a withdrawn right, which [`TreeCache::error`] reports while it lasts.
+    /// Like [`TreeCache::start`], but the cache survives every expiry. It also recovers from a rejected credential, and
+    /// from a withdrawn right, which [`TreeCache::error`] reports while it lasts.
     pub async fn keep_current(client: &Client, path: impl Into<String>) -> Result<TreeCache> {
         TreeCache::open(client, path.into(), OnExpiry::Reload).await
     }
 
     async fn open(client: &Client, path: String, on_expiry: OnExpiry) -> Result<TreeCache> {
         let (sender, contents) = watch::channel(Contents::default());
-        let updater = Updater::start(client, &path, &sender).await?;
+        let updater = Updater::start(&client.attached().await?, &path, &sender).await?;
         let client = client.clone();
         let task = tokio::spawn(async move {
             let error = maintain(updater, client, &path, &sender, on_expiry).await;
@@ -197,7 +197,7 @@ impl TreeCache {
 /// Runs `updater`, and a new one after each transient failure. Returns the error that stops the cache.
 async fn maintain(
     updater: Updater,
-    mut client: Client,
+    client: Client,
     path: &str,
     contents: &watch::Sender<Contents>,
     on_expiry: OnExpiry,
@@ -206,7 +206,9 @@ async fn maintain(
     let mut reported = None;
     loop {
         let may_continue = match on_expiry {
-            OnExpiry::Stop => error.is_retryable(),
+            OnExpiry::FollowClient => {
+                error.is_retryable() || (error == Error::SessionExpired && client.has_session())
+            }
             OnExpiry::Reload => !error.is_final(),
         };
         if !may_continue {
@@ -221,9 +223,10 @@ async fn maintain(
         }
         backoff.wait().await;
         let restart = async {
-            if on_expiry == OnExpiry::Reload {
-                client = client.ensure_session().await?;
-            }
+            let client = match on_expiry {
+                OnExpiry::FollowClient => client.attached().await?,
+                OnExpiry::Reload => client.ensure_session().await?.pinned_to_latest(),
+            };
             Updater::start(&client, path, contents).await
         };
         error = match restart.await {
