@@ -44,7 +44,6 @@ class Counters:
         """Return the new value, or None, without any effect, if this instance does not hold the key."""
         with self.mutexes[quorate.shard_of(key, SHARDS)], suppress(quorate.GuardFailedError):
             if lease := self.shards.lease_for(key):
-                self.client.ensure_session()
                 cache, path = self.caches.setdefault(lease, {}), f"{ROOT}/{key}"
                 # If this write fails, the next request reads what was stored.
                 value = 1 + (cache.pop(key, 0) or self.load(path))

@@ -21,6 +21,8 @@ from ._types import Acl, Event, Instance, Leader, Node, Shard, Stat
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+    from ._recipes import Delivery
+
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -65,7 +67,7 @@ class Client:
 
     @property
     def state(self) -> Literal["connected", "suspended", "expired", "closed"]:
-        """The session's state. While it is suspended, the client reconnects and calls wait."""
+        """The session's state. While it is suspended, calls wait. It is expired only while calls fail."""
         with suppress(ClosedError):
             return self._native.state()
         return "closed"
@@ -86,7 +88,7 @@ class Client:
         return self._native.member_id()
 
     def _ensure_session(self) -> Call[None]:
-        """Open a new session if this one has expired. Ephemeral nodes, locks, watches and caches do not return."""
+        """Wait for a live session, and let calls use it even if locks or ephemeral nodes were lost."""
         return self._native.ensure_session()
 
     def _close(self) -> Call[None]:
@@ -110,6 +112,10 @@ class Client:
         it is childless and unchanged for that many seconds. Without an `acl`, every client has all permissions.
         """
         return self._native.create(path, data, (ephemeral, sequential, container, ttl, acl))
+
+    def _keep_ephemeral(self, path: str, data: bytes = b"") -> Call[_native.KeptNode]:
+        """Create an ephemeral node that returns after each expiry or deletion, until it is closed or dropped."""
+        return self._native.keep_ephemeral(path, data)
 
     def _ensure_path(self, path: str) -> Call[None]:
         """Create a node and its ancestors, where they are missing."""
@@ -148,14 +154,14 @@ class Client:
     ) -> Call[_native.Stream[Event]]:
         """Watch a node or subtree from now on, or `since` a `Node.zxid` or an `Event.position`.
 
-        The iterator yields each change once, also across reconnects, or raises WatchGapError.
+        The iterator yields each change once, also across reconnects and expiries, or raises WatchGapError.
         """
         return self._native.watch(path, recursive, (since, None) if isinstance(since, int) else since)
 
     def _tree_cache(self, path: str, *, survive_expiry: bool = False) -> Call[_native.Cache]:
-        """Load a subtree, which need not exist yet, and keep it up to date while the session lasts.
+        """Load a subtree, which need not exist yet, and keep it up to date.
 
-        With `survive_expiry`, the cache keeps its last state after an expiry, and reloads in a new session.
+        With `survive_expiry`, the cache continues even after a denial, or the loss of the client's ephemeral nodes.
         """
         return self._native.tree_cache(path, survive_expiry)
 
@@ -175,7 +181,7 @@ class Client:
         return self._native.write_lock(path, timeout != 0).within(timeout or None)
 
     def _semaphore(self, path: str, permits: int, *, timeout: float | None = None) -> Call[_native.Lock]:
-        """Wait, as `lock` does, for one of `permits` permits. All clients must pass the same number."""
+        """Wait, as `lock` does, for one of `permits` permits. Raise BadArgumentsError if holders use another."""
         return self._native.semaphore(path, in_range("permits", permits, 1), timeout != 0).within(timeout or None)
 
     def _double_barrier(
@@ -294,6 +300,10 @@ class Transaction:
     def guard_created(self, path: str, zxid: int) -> Self:
         """Require that a node was created at `zxid`. A read lock or a permit passes its `node` and `token`."""
         return self._add("guard_created", path, zxid)
+
+    def ack(self, delivery: Delivery) -> Self:
+        """Remove a delivered item from its queue, and require that the delivery is not lost."""
+        return self._add("ack", delivery.path, delivery._native)
 
     def _commit(self) -> Call[list[str | Stat | None]]:
         """Apply the operations, and return for each the created path, the Stat of a set, or None."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from . import _base, _native, _options, _recipes, _shards
-from ._errors import ClosedError
+from ._errors import ClosedError, LockLostError
 from ._native import Call
 from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent, ShardEvent
 
@@ -142,10 +142,25 @@ class DoubleBarrier(_recipes.DoubleBarrier, _Closing):
     leave = _blocking(_recipes.DoubleBarrier._close)
 
 
+class Delivery(_recipes.Delivery, _Closing):
+    """An item that a consumer has received. Leaving its block returns it to the queue, unless it was acknowledged."""
+
+    ack = _blocking(_recipes.Delivery._ack)
+    release = _blocking(_recipes.Delivery._close)
+
+
+class KeptNode(_recipes.KeptNode, _Closing):
+    """An ephemeral node that its client keeps. Leaving its block deletes it."""
+
+    set = _blocking(_recipes.KeptNode._set)
+    close = _blocking(_recipes.KeptNode._close)
+
+
 class Queue(_recipes.Queue):
     """A FIFO queue that delivers each item to one consumer."""
 
     put = _blocking(_recipes.Queue._put)
+    receive = _opening(_recipes.Queue._receive, Delivery)
     peek = _blocking(_recipes.Queue._peek)
     take = _blocking(_recipes.Queue._take)
 
@@ -164,6 +179,7 @@ class Config(_recipes.Config):
     put = _blocking(_recipes.Config._put)
     history = _blocking(_recipes.Config._history)
     rollback = _blocking(_recipes.Config._rollback)
+    delete = _blocking(_recipes.Config._delete)
     watch = _opening(_recipes.Config._watch, Watch[Revision | None])
 
 
@@ -192,7 +208,7 @@ class Transaction(_base.Transaction):
 
 
 class Client(_base.Client, _Closing):
-    """A session, which threads can share. `connect` opens it, and leaving its block closes it."""
+    """A client, which threads can share. `connect` opens it, and leaving its block closes it."""
 
     ensure_session = _blocking(_base.Client._ensure_session)
     create = _blocking(_base.Client._create)
@@ -215,15 +231,28 @@ class Client(_base.Client, _Closing):
     semaphore = _opening(_base.Client._semaphore, Lock)
     double_barrier = _opening(_base.Client._double_barrier, DoubleBarrier)
     campaign = _opening(_base.Client._campaign, Leadership)
+    keep_ephemeral = _opening(_base.Client._keep_ephemeral, KeptNode)
     register = _opening(_base.Client._register, Registration)
     follow = _opening(_base.Client._follow, Service)
+
+    def lead(self, path: str, job: Callable[[Leadership], T], value: bytes = b"") -> T:
+        """Call `job` once this client leads, and return its result. After a loss, campaign again and call it again.
+
+        A thread cannot be cancelled, so the job must return or raise when the leadership's `wait_lost` or `check` says so.
+        """
+        has_led = False
+        while True:
+            leadership = Leadership(self._native.keep_campaigning(path, value, has_led).wait())
+            has_led = True
+            with suppress(LockLostError), leadership:
+                return job(leadership)
 
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""
         return Transaction(self._native)
 
     def session_events(self) -> Watch[SessionEvent]:
-        """Return an iterator of the session's state and its changes. It continues after `ensure_session`."""
+        """Return an iterator of the session's state and its changes. It continues with each later session."""
         return Watch(self._native.session_events())
 
     def barrier(self, path: str) -> Barrier:
@@ -231,7 +260,7 @@ class Client(_base.Client, _Closing):
         return Barrier(_native.Barrier(self._native, path))
 
     def queue(self, path: str) -> Queue:
-        """Return the queue at `path`. Each item is a node, so it suits thousands of items, not millions."""
+        """Return the queue at `path`. Each item is a node, and so takes memory on every member."""
         return Queue(_native.Queue(self._native, path))
 
     def counter(self, path: str) -> Counter:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal
@@ -31,6 +32,7 @@ def connect(
     chroot: str = "",
     consistency: Literal["linearizable", "session"] | None = None,
     compression: Literal["none", "gzip", "zstd"] | None = None,
+    label: str | None = None,
 ) -> Call[_native.Client]:
     """Open a session. Options default to the command-line tool's variables, such as QUORATE_ENDPOINTS.
 
@@ -47,6 +49,7 @@ def connect(
         chroot: A prefix for all paths.
         consistency: "session" reads from the member's own state, without a quorum.
         compression: For slow links.
+        label: The name by which operators know this client, in at most 256 bytes. The default is program@host:pid.
     """
     name = cluster or variable("cluster") or None
     has_endpoints = endpoints is not None or variable("endpoints")
@@ -80,6 +83,8 @@ def connect(
         "connect_timeout": default_timeout() if connect_timeout is None else connect_timeout,
         "auth": [auth] if isinstance(auth, str) else auth,
         "chroot": chroot,
+        "label": label,
+        "program": program(),
         "consistency": consistency or variable("consistency") or "linearizable",
         "compression": compression or [*compressions, "none"][0],
         "tls_ca": file(tls_ca, "tls_ca", is_named("tls_ca")),
@@ -92,6 +97,13 @@ def connect(
         raise BadArgumentsError("tls_key needs tls_cert")
     _process.start()
     return _native.connect(options)
+
+
+def program() -> str:
+    """Return the name of the running script or package, and never one of its arguments."""
+    script = Path(sys.argv[0] if sys.argv else "")
+    name = script.parent.name if script.name == "__main__.py" else script.name
+    return "python" if name in ("", "-", "-c") else name.encode(errors="replace").decode()
 
 
 def variable(option: str) -> str:

@@ -1,4 +1,4 @@
-"""The calls of barriers, queues, counters, groups and configuration values, which both APIs publish."""
+"""The calls of barriers, queues, counters, groups, kept nodes and configuration values, which both APIs publish."""
 
 from __future__ import annotations
 
@@ -42,19 +42,79 @@ class Queue:
         """Add an item, which outlives the session, and return its token."""
         return self._native.put(data)
 
-    def _peek(self, timeout: float | None = None) -> Call[Item]:
-        """Wait for an item as `take` does, but leave it in the queue.
+    def _receive(self, timeout: float | None = None) -> Call[_native.Delivery]:
+        """Wait for the first free item, also through outages, or raise WaitTimeoutError after `timeout` seconds.
 
-        To process it exactly once, delete its `path` in the transaction that writes the result.
+        No other consumer gets the item, unless the delivery ends without an acknowledgement.
         """
+        return self._native.receive(timeout != 0).within(timeout or None)
+
+    def _peek(self, timeout: float | None = None) -> Call[Item]:
+        """Wait for an item as `take` does, but leave it in the queue."""
         return self._native.peek(timeout)
 
     def _take(self, timeout: float | None = None) -> Call[Item]:
         """Remove and return the first item, or raise WaitTimeoutError if there is none after `timeout` seconds.
 
-        The timeout never loses an item, but a cancellation or a crash can.
+        The timeout never loses an item, but a cancellation or a crash can. `receive` loses none.
         """
         return self._native.take(timeout)
+
+
+class Delivery:
+    def __init__(self, native: _native.Delivery) -> None:
+        self._native = native
+
+    @property
+    def data(self) -> bytes:
+        """The item's data."""
+        return self._native.data
+
+    @property
+    def path(self) -> str:
+        """The path of the item's node."""
+        return self._native.path
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than that of every earlier delivery."""
+        return self._native.token
+
+    @property
+    def attempt(self) -> int:
+        """How often the item has been delivered, including this time."""
+        return self._native.attempt
+
+    @property
+    def held(self) -> bool:
+        """Whether the item is in the queue, and no other consumer can have it."""
+        return self._native.is_held()
+
+    def _ack(self) -> Call[None]:
+        """Remove the item. Raise GuardFailedError or SessionExpiredError if the delivery was lost."""
+        return self._native.ack()
+
+    def _close(self) -> Call[None]:
+        """Return the item to its place in the queue, unless it was acknowledged."""
+        return self._native.release()
+
+
+class KeptNode:
+    def __init__(self, native: _native.KeptNode) -> None:
+        self._native = native
+
+    @property
+    def held(self) -> bool:
+        """Whether the node is known to exist now."""
+        return self._native.is_held()
+
+    def _set(self, data: bytes) -> Call[None]:
+        """Replace the node's data, which every later node gets too. While there is no node, wait for the next."""
+        return self._native.set(data)
+
+    def _close(self) -> Call[None]:
+        """Delete the node for good."""
+        return self._native.close()
 
 
 class Counter:
@@ -109,6 +169,10 @@ class Config:
     def _rollback(self, revision: int) -> Call[int]:
         """Write an earlier revision's data again and return the new number, or raise NoNodeError if it is not kept."""
         return self._native.rollback(in_range("revision", revision, 1))
+
+    def _delete(self) -> Call[None]:
+        """Delete the value with all its revisions, or raise NoNodeError."""
+        return self._native.delete()
 
     def _watch(self) -> Call[_native.Stream[Revision | None]]:
         """Return an iterator of the current revision and later ones. It may skip one that is soon replaced."""

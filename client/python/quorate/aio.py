@@ -6,11 +6,13 @@ async with quorate.aio.connect("127.0.0.1:7400") as client:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from . import _base, _native, _options, _recipes, _shards
-from ._errors import ClosedError
+from ._errors import ClosedError, LockLostError
 from ._loop import Opening, R, wait
 from ._native import Call
 from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent, ShardEvent
@@ -23,8 +25,10 @@ __all__ = [
     "Client",
     "Config",
     "Counter",
+    "Delivery",
     "DoubleBarrier",
     "Group",
+    "KeptNode",
     "Leadership",
     "Lock",
     "Membership",
@@ -183,10 +187,25 @@ class DoubleBarrier(_recipes.DoubleBarrier, _Closing):
     leave = _awaitable(_recipes.DoubleBarrier._close)
 
 
+class Delivery(_recipes.Delivery, _Closing):
+    """An item that a consumer has received. Leaving its block returns it to the queue, unless it was acknowledged."""
+
+    ack = _awaitable(_recipes.Delivery._ack)
+    release = _awaitable(_recipes.Delivery._close)
+
+
+class KeptNode(_recipes.KeptNode, _Closing):
+    """An ephemeral node that its client keeps. Leaving its block deletes it."""
+
+    set = _awaitable(_recipes.KeptNode._set)
+    close = _awaitable(_recipes.KeptNode._close)
+
+
 class Queue(_recipes.Queue):
     """A FIFO queue that delivers each item to one consumer."""
 
     put = _awaitable(_recipes.Queue._put)
+    receive = _opening(_recipes.Queue._receive, Delivery)
     peek = _awaitable(_recipes.Queue._peek)
     take = _awaitable(_recipes.Queue._take)
 
@@ -205,6 +224,7 @@ class Config(_recipes.Config):
     put = _awaitable(_recipes.Config._put)
     history = _awaitable(_recipes.Config._history)
     rollback = _awaitable(_recipes.Config._rollback)
+    delete = _awaitable(_recipes.Config._delete)
     watch = _opening(_recipes.Config._watch, Watch[Revision | None])
 
 
@@ -233,7 +253,7 @@ class Transaction(_base.Transaction):
 
 
 class Client(_base.Client, _Closing):
-    """A session, which tasks can share. `connect` opens it, and leaving its block closes it."""
+    """A client, which tasks can share. `connect` opens it, and leaving its block closes it."""
 
     ensure_session = _awaitable(_base.Client._ensure_session)
     create = _awaitable(_base.Client._create)
@@ -256,15 +276,35 @@ class Client(_base.Client, _Closing):
     semaphore = _opening(_base.Client._semaphore, Lock)
     double_barrier = _opening(_base.Client._double_barrier, DoubleBarrier)
     campaign = _opening(_base.Client._campaign, Leadership)
+    keep_ephemeral = _opening(_base.Client._keep_ephemeral, KeptNode)
     register = _opening(_base.Client._register, Registration)
     follow = _opening(_base.Client._follow, Service)
+
+    async def lead(self, path: str, job: Callable[[Leadership], Coroutine[Any, Any, T]], value: bytes = b"") -> T:
+        """Run `job` once this client leads, and return its result. At a loss, cancel it and campaign again."""
+        has_led = False
+        while True:
+            leadership = Leadership(await wait(self._native.keep_campaigning(path, value, has_led)))
+            has_led = True
+            with suppress(LockLostError):
+                async with leadership:
+                    work, loss = asyncio.create_task(job(leadership)), asyncio.create_task(leadership.wait_lost())
+                    try:
+                        await asyncio.wait([work, loss], return_when=asyncio.FIRST_COMPLETED)
+                    finally:
+                        work.cancel()
+                        loss.cancel()
+                        # The job must have stopped before the block releases the leadership.
+                        await asyncio.wait([work, loss])
+                    leadership.check()
+                    return work.result()
 
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""
         return Transaction(self._native)
 
     def session_events(self) -> Watch[SessionEvent]:
-        """Return an iterator of the session's state and its changes. It continues after `ensure_session`."""
+        """Return an iterator of the session's state and its changes. It continues with each later session."""
         return Watch(self._native.session_events())
 
     def barrier(self, path: str) -> Barrier:
@@ -272,7 +312,7 @@ class Client(_base.Client, _Closing):
         return Barrier(_native.Barrier(self._native, path))
 
     def queue(self, path: str) -> Queue:
-        """Return the queue at `path`. Each item is a node, so it suits thousands of items, not millions."""
+        """Return the queue at `path`. Each item is a node, and so takes memory on every member."""
         return Queue(_native.Queue(self._native, path))
 
     def counter(self, path: str) -> Counter:

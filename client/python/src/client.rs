@@ -1,6 +1,5 @@
 //! The client's calls.
 
-use std::future::ready;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::call::{Call, IntoOutput, NONE};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::process::{Process, ProcessLocal, locked};
-use crate::recipes::DoubleBarrier;
+use crate::recipes::{Delivery, DoubleBarrier, KeptNode};
 use crate::registry::{NewInstance, Registration, Service, TtlChecks, deregister};
 use crate::resource::Resource;
 use crate::shards::{Lease, release_all};
@@ -144,10 +143,13 @@ impl Client {
     }
 
     fn session_events(&self) -> Result<Stream> {
-        let (later, first) = (self.0.client.replacements()?, self.sdk()?);
-        let mut id = first.session_id();
-        let later = later.filter(move |client| ready(std::mem::replace(&mut id, client.session_id()) != id));
-        let events = first.session_events().chain(later.flat_map(|client| client.session_events()));
+        let first = Arc::unwrap_or_clone(self.sdk()?);
+        let events = first.session_events();
+        let later = stream::unfold(first, |client| async move {
+            let next = client.wait_for_session().await.ok()?;
+            Some((next.session_events(), next))
+        });
+        let events = events.chain(later.flatten());
         Ok(Stream::new(events.map(|event| Ok(Export(event)))))
     }
 
@@ -219,6 +221,7 @@ impl Client {
                 }
                 "delete" => transaction.delete_version(&path, version()?),
                 "check" => transaction.check(&path, version()?),
+                "ack" => transaction.ack(&*arguments.cast::<Delivery>()?.get().delivery.get()?),
                 "guard_absent" => transaction.guard_absent(&path),
                 "guard_created" => transaction.guard_created(&path, Zxid(arguments.extract()?)),
                 "guard_lease" => transaction.guard_lease(arguments.cast::<Lease>()?.get().lease.get()?),
@@ -307,6 +310,16 @@ impl Client {
     fn campaign(&self, path: String, value: &[u8]) -> Result<Call> {
         let (election, value) = (Election::new(&*self.sdk()?, &path), value.to_vec());
         self.hold(path, async move { Ok(Some(election.campaign(value).await?.monitored())) })
+    }
+
+    fn keep_campaigning(&self, path: String, value: &[u8], has_led: bool) -> Result<Call> {
+        let (election, value) = (Election::new(&*self.sdk()?, &path), value.to_vec());
+        self.hold(path, async move { Ok(Some(election.keep_campaigning(value, has_led).await?.monitored())) })
+    }
+
+    fn keep_ephemeral(&self, path: String, data: &[u8]) -> Result<Call> {
+        let (client, data) = (self.sdk()?, data.to_vec());
+        self.call(async move { Ok(KeptNode(Resource::new(client.keep_ephemeral(&path, data).await?))) })
     }
 
     fn leader(&self, path: &str) -> Result<Call> {

@@ -3,7 +3,7 @@
 use futures_util::TryStreamExt;
 use pyo3::prelude::*;
 
-use crate::call::Call;
+use crate::call::{Call, NONE};
 use crate::client::Client;
 use crate::error::Result;
 use crate::stream::Stream;
@@ -52,6 +52,11 @@ impl Config {
     fn rollback(&self, revision: u32) -> Result<Call> {
         let config = self.config()?;
         self.client.call(async move { Ok(config.rollback(revision).await?) })
+    }
+
+    fn delete(&self) -> Result<Call> {
+        let config = self.config()?;
+        self.client.call(async move { Ok(config.delete().await.map(|()| NONE)?) })
     }
 
     fn watch(&self) -> Result<Call> {

@@ -20,6 +20,8 @@ pub struct Options {
     connect_timeout: f64,
     auth: Vec<String>,
     chroot: String,
+    label: Option<String>,
+    program: String,
     consistency: String,
     compression: String,
     tls_ca: Option<PathBuf>,
@@ -48,6 +50,10 @@ pub fn connect(options: Options) -> Result<Call> {
         "gzip" => builder.gzip(),
         "zstd" => builder.zstd(),
         _ => return Err(Error::bad_arguments("compression must be none, gzip or zstd")),
+    };
+    builder = match options.label {
+        Some(label) => builder.label(label),
+        None => builder.program(&options.program),
     };
     for auth in options.auth {
         builder = builder.credential(match auth.strip_prefix('@') {

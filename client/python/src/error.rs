@@ -23,9 +23,10 @@ impl Error {
     fn describe(&self) -> (String, String) {
         let (kind, message) = match self {
             Error::Sdk(Sdk::Closed) => ("Closed", "this object or its client is closed".into()),
-            Error::Sdk(error @ Sdk::SessionExpired) => {
-                ("SessionExpired", format!("{error}: call ensure_session()"))
-            }
+            Error::Sdk(error @ Sdk::SessionExpired) => (
+                "SessionExpired",
+                format!("{error}: release lost locks; if ephemeral nodes were lost, call ensure_session()"),
+            ),
             Error::Sdk(error) => return (format!("{:?}", error.kind()), error.to_string()),
             Error::LockLost { path, cause } => {
                 let cause = match cause {

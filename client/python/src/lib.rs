@@ -38,7 +38,7 @@ mod _native {
     #[pymodule_export]
     use crate::process::start;
     #[pymodule_export]
-    use crate::recipes::{Barrier, Counter, DoubleBarrier, Group, Queue};
+    use crate::recipes::{Barrier, Counter, Delivery, DoubleBarrier, Group, KeptNode, Queue};
     #[pymodule_export]
     use crate::registry::{Pick, Registration, Service};
     #[pymodule_export]

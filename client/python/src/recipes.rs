@@ -1,9 +1,9 @@
-//! Barriers, queues, counters and groups. Each call uses the client's current session.
+//! Barriers, queues, counters, groups and kept nodes. Each call uses the client's current session.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{FutureExt, stream};
 use pyo3::prelude::*;
 use quorate::recipes::{self, DoubleBarrierGuard};
 
@@ -89,6 +89,17 @@ impl Queue {
         self.client.call(async move { Ok(queue.put(data).await?.0) })
     }
 
+    fn receive(&self, wait: bool) -> Result<Call> {
+        let queue = self.recipe()?;
+        self.client.call(async move {
+            let delivery = if wait { Some(queue.receive().await?) } else { queue.try_receive().await? };
+            let delivery = delivery.ok_or(Error::Timeout(Duration::ZERO))?;
+            let (path, data) = (delivery.path(), delivery.data().to_vec());
+            let (token, attempt) = (delivery.token().0, delivery.attempt());
+            Ok(Delivery { path, data, token, attempt, delivery: Resource::new(delivery) })
+        })
+    }
+
     fn peek(&self, timeout: Option<f64>) -> Result<Call> {
         let (queue, limit) = (self.recipe()?, time_limit(timeout)?);
         self.client
@@ -99,6 +110,59 @@ impl Queue {
         let (queue, limit) = (self.recipe()?, time_limit(timeout)?);
         self.client
             .call(async move { queue.take_within(limit).await?.map(Export).ok_or(Error::Timeout(limit)) })
+    }
+}
+
+#[pyclass(frozen, module = "quorate._native")]
+pub struct Delivery {
+    #[pyo3(get)]
+    path: String,
+    #[pyo3(get)]
+    data: Vec<u8>,
+    #[pyo3(get)]
+    token: u64,
+    #[pyo3(get)]
+    attempt: u32,
+    pub delivery: Resource<recipes::Delivery>,
+}
+
+#[pymethods]
+impl Delivery {
+    fn is_held(&self) -> bool {
+        self.delivery.get().is_ok_and(|delivery| delivery.check().is_ok())
+    }
+
+    fn ack(&self) -> Result<Call> {
+        let acknowledged = self.delivery.get()?.ack();
+        Ok(Call::new(async move { Ok(acknowledged.await.map(|()| NONE)?) }))
+    }
+
+    fn release(&self) -> Call {
+        let Some(delivery) = self.delivery.close() else { return Call::done() };
+        Call::new(delivery.release().map(|()| Ok(NONE)))
+    }
+}
+
+#[pyclass(frozen, module = "quorate._native")]
+pub struct KeptNode(pub Resource<recipes::KeptNode>);
+
+#[pymethods]
+impl KeptNode {
+    fn is_held(&self) -> bool {
+        self.0.get().is_ok_and(|node| node.is_held())
+    }
+
+    fn set(&self, data: &[u8]) -> Result<Call> {
+        let (node, data) = (self.0.get()?, data.to_vec());
+        Ok(Call::new(self.0.until_closed(async move { Ok(node.set(data).await.map(|()| NONE)?) })?))
+    }
+
+    fn close(&self) -> Call {
+        let Some(node) = self.0.close().and_then(Arc::into_inner) else { return Call::done() };
+        Call::new(node.close().map(|closed| match closed {
+            Ok(()) | Err(quorate::Error::Closed) => Ok(NONE),
+            Err(error) => Err(error.into()),
+        }))
     }
 }
 

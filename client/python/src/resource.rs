@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use quorate::Error::Closed;
 use tokio::sync::watch;
-use tokio_stream::wrappers::WatchStream;
-use tokio_stream::{Stream, StreamExt};
 
 use crate::error::Result;
 use crate::process::ProcessLocal;
@@ -25,14 +23,6 @@ impl<T> Resource<T> {
     pub fn replace(&self, value: T) -> Result<()> {
         self.0.get()?.send_modify(|current| *current = current.take().map(|_| Arc::new(value)));
         Ok(())
-    }
-
-    /// Returns a stream of the values that replace the current one, which ends when the value is closed.
-    pub fn replacements(&self) -> Result<impl Stream<Item = Arc<T>> + use<T>>
-    where
-        T: Send + Sync + 'static,
-    {
-        Ok(WatchStream::from_changes(self.0.get()?.subscribe()).map_while(|value| value))
     }
 
     /// Takes the value. Returns `None` if it is closed already, or belongs to the parent process.

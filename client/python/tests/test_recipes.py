@@ -26,6 +26,9 @@ def test_a_semaphore_admits_its_permits_and_reports_a_loss(client: Client) -> No
     with client.semaphore("/s", 2):
         permit = client.semaphore("/s", 2, timeout=0)
         pytest.raises(WaitTimeoutError, client.semaphore, "/s", 2, timeout=0)
+        for permits in (1, 3):
+            with pytest.raises(quorate.BadArgumentsError, match="holders use 2"):
+                client.semaphore("/s", permits)
         client.delete(permit.node)
         assert permit.wait_lost(TIMEOUT)
         client.semaphore("/s", 2, timeout=0).release()

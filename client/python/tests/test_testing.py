@@ -1,5 +1,6 @@
 """The fixtures for applications' tests, and what an expiry does."""
 
+import asyncio
 import os
 import socket
 import sys
@@ -57,3 +58,50 @@ def test_a_cluster_ends_with_its_parent(tmp_path: Path, monkeypatch: pytest.Monk
             return probe.connect_ex((host, int(port))) != 0
 
     eventually(is_closed)
+
+
+def test_a_client_continues_after_an_expiry_but_writes_only_without_a_lost_lock(
+    quorate_cluster: quorate.testing.DevCluster, quorate_client: quorate.Client
+) -> None:
+    client, jobs = quorate_client, quorate_client.queue("/jobs")
+    jobs.put(b"job")
+    with client.watch("/a") as events, client.keep_ephemeral("/kept", b"data") as kept:
+        lock, lost = client.lock("/lock"), jobs.receive()
+        pytest.raises(quorate.WaitTimeoutError, jobs.receive, 0)
+        quorate_cluster.expire_session(client)
+        assert client.exists("/a") is None and not lost.held
+        pytest.raises(quorate.SessionExpiredError, client.create, "/a")
+        pytest.raises(quorate.LockLostError, lock.release)
+        with jobs.receive(TIMEOUT) as job:
+            assert (job.data, job.attempt) == (b"job", 2)
+            pytest.raises(quorate.GuardFailedError, client.transaction().ack(lost).commit)
+            client.transaction().create("/a").ack(job).commit()
+        assert events.next(TIMEOUT).kind == "created" and client.children("/jobs") == []
+        eventually(lambda: kept.held and client.get("/kept").data == b"data")
+    assert client.exists("/kept") is None
+
+
+def test_a_leader_s_job_runs_again_after_a_loss(
+    quorate_cluster: quorate.testing.DevCluster, quorate_client: quorate.Client
+) -> None:
+    tokens = []
+
+    def blocking(leadership: quorate.Leadership) -> str:
+        tokens.append(leadership.token)
+        if len(tokens) == 1:
+            quorate_cluster.expire_session(quorate_client)
+        return "done"
+
+    async def cancelled(leadership: quorate.aio.Leadership) -> str:
+        tokens.append(leadership.token)
+        if len(tokens) == 3:
+            quorate_client.delete(leadership.node)
+            await asyncio.Event().wait()
+        return "done"
+
+    async def lead() -> str:
+        async with quorate.aio.connect() as client:
+            return await client.lead("/leader", cancelled)
+
+    assert quorate_client.lead("/leader", blocking) == asyncio.run(lead()) == "done"
+    assert len(tokens) == 4 and tokens == sorted(set(tokens))
