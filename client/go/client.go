@@ -52,6 +52,10 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	label, err := config.label()
+	if err != nil {
+		return nil, err
+	}
 	faults := &failure.Log{Logger: cmp.Or(config.Logger, slog.Default())}
 	conn, err := transport.Connect(transport.Options{
 		Addresses: endpoints.addresses, UsesTLS: endpoints.usesTLS, TLS: config.TLS,
@@ -65,7 +69,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	c := &Client{config: config, root: endpoints.root, conn: conn, faults: faults}
 	c.subscribing = make(chan struct{}, subscribingMax)
 	c.open, c.stop = context.WithCancelCause(context.Background())
-	c.session = session.Start(c.open, conn, config.TTL, config.HealthTimeout, faults)
+	c.session = session.Start(c.open, conn, label, config.TTL, config.HealthTimeout, faults)
 	if err := c.session.AwaitResponse(ctx); err != nil {
 		c.Close()
 		return nil, err

@@ -3,17 +3,23 @@ package quorate
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"path"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
 	"quorate.invalid/quorate/internal/failure"
 )
+
+const labelBytesMax = 256
 
 // Config configures a [Client]. Only Endpoints is required.
 type Config struct {
@@ -25,6 +31,8 @@ type Config struct {
 	// Namespace applies to services that are not named as NAMESPACE/SERVICE. A team sets its name. It defaults to
 	// "default".
 	Namespace string
+	// Label names the client to operators, in at most 256 bytes. It defaults to PROGRAM@HOST:PID.
+	Label string
 
 	// CAFile, CertFile and KeyFile are PEM files with the members' CA, and the client's certificate and key. Any of
 	// them turns TLS on. They are read again whenever the client replaces its connection.
@@ -94,6 +102,20 @@ func parseEndpoints(config Config) (endpoints, error) {
 	}
 	parsed.root = chroot(strings.TrimSuffix(root, "/"))
 	return parsed, nil
+}
+
+func (c Config) label() (string, error) {
+	if len(c.Label) > labelBytesMax || !utf8.ValidString(c.Label) {
+		return "", failure.BadArguments("Label must be at most %d bytes of UTF-8", labelBytesMax)
+	}
+	if c.Label != "" {
+		return c.Label, nil
+	}
+	// Without the host's name, the rest still helps.
+	host, _ := os.Hostname()
+	label := fmt.Sprintf("%s@%s:%d", filepath.Base(os.Args[0]), host, os.Getpid())
+	// This also drops a character that the cut has split.
+	return strings.ToValidUTF8(label[:min(len(label), labelBytesMax)], ""), nil
 }
 
 func (c Config) hasTLSFiles() bool {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"os"
 	"reflect"
+	"strings"
 	"testing"
 )
 
@@ -36,6 +37,8 @@ func TestInvalidConfigIsRejectedBeforeConnecting(t *testing.T) {
 		{Endpoints: []string{"http://a:1"}, TLS: &tls.Config{}},
 		{Endpoints: one, Chroot: "relative"},
 		{Endpoints: one, TTL: 10},
+		{Endpoints: one, Label: strings.Repeat("é", 129)},
+		{Endpoints: one, Label: "\xff"},
 		{Endpoints: one, TokenFile: os.DevNull},
 		{Endpoints: one, Token: "qt_two\nlines"},
 		{Endpoints: one, Token: "name:password"},

@@ -8,9 +8,11 @@ import (
 	"iter"
 	"regexp"
 	"strconv"
+	"time"
 
 	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 const (
@@ -28,6 +30,14 @@ type ConfigValue struct {
 	Data []byte
 	// Revision counts from 1. It is 0 if the value is not set.
 	Revision int
+}
+
+// ConfigRevision is an entry in the history of a configuration value.
+type ConfigRevision struct {
+	ConfigValue
+	// Zxid and Time are those of the transaction that wrote the revision.
+	Zxid uint64
+	Time time.Time
 }
 
 // ConfigValue returns a configuration value, or fails with [ErrNoNode].
@@ -61,6 +71,64 @@ func (c *Client) WatchConfigValue(ctx context.Context, name string) iter.Seq2[Co
 
 // SetConfigValue stores a new revision of up to 64 KiB, and returns its number. The cluster keeps the last 32.
 func (c *Client) SetConfigValue(ctx context.Context, name string, data []byte) (int, error) {
+	return c.setConfigValue(ctx, name, data, nil)
+}
+
+// SetConfigValueIf is like [Client.SetConfigValue], but fails with [ErrBadVersion] unless revision is the current one.
+// 0 means that the value must not be set.
+func (c *Client) SetConfigValueIf(ctx context.Context, name string, data []byte, revision int) (int, error) {
+	return c.setConfigValue(ctx, name, data, &revision)
+}
+
+// ConfigHistory returns the retained revisions of a value, oldest first. A value that is not set has none.
+func (c *Client) ConfigHistory(ctx context.Context, name string) (history []ConfigRevision, err error) {
+	path, err := configPath(name)
+	if err != nil {
+		return nil, err
+	}
+	list := &pb.List{Path: path, WithStat: true, WithData: true}
+	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_List{List: list}})
+	if err != nil && !errors.Is(err, ErrNoNode) {
+		return nil, err
+	}
+	for _, child := range reply.GetRead().GetChildren().GetChildren() {
+		number, err := strconv.ParseUint(child.Name, 10, 32)
+		if err != nil {
+			continue
+		}
+		if child.Stat == nil {
+			return nil, failure.New(pb.ErrorKind_ERROR_KIND_NO_AUTH, "cannot read "+path+"/"+child.Name)
+		}
+		value := ConfigValue{Data: child.Data, Revision: int(number)}
+		history = append(history, ConfigRevision{value, child.Stat.Mzxid, time.UnixMilli(child.Stat.MtimeMs)})
+	}
+	return history, nil
+}
+
+// RollBackConfigValue stores the data of an earlier revision as a new one, and returns the new number. It fails with
+// [ErrNoNode] if that revision is not retained.
+func (c *Client) RollBackConfigValue(ctx context.Context, name string, revision int) (int, error) {
+	path, err := configPath(name)
+	if err != nil {
+		return 0, err
+	}
+	node, err := c.get(ctx, revisionPath(path, revision))
+	if err != nil {
+		return 0, err
+	}
+	return c.SetConfigValue(ctx, name, node.Data)
+}
+
+// DeleteConfigValue deletes a value with its history, or fails with [ErrNoNode].
+func (c *Client) DeleteConfigValue(ctx context.Context, name string) error {
+	path, err := configPath(name)
+	if err == nil {
+		_, err = c.deleteTree(ctx, path)
+	}
+	return err
+}
+
+func (c *Client) setConfigValue(ctx context.Context, name string, data []byte, expected *int) (int, error) {
 	path, err := configPath(name)
 	if err != nil {
 		return 0, err
@@ -75,6 +143,10 @@ func (c *Client) SetConfigValue(ctx context.Context, name string, data []byte) (
 		revision, change, history, err := c.planRevision(ctx, path, data)
 		if err != nil {
 			return 0, err
+		}
+		if expected != nil && *expected != revision-1 {
+			message := fmt.Sprintf("%s is at revision %d, not %d", name, revision-1, *expected)
+			return 0, failure.New(pb.ErrorKind_ERROR_KIND_BAD_VERSION, message)
 		}
 		if _, err = c.perform(ctx, multiRequest(append(change, history...)...)); err == nil {
 			return revision, nil
@@ -124,9 +196,11 @@ func (c *Client) planRevision(
 	}
 	history = append(history, own...)
 	surplus := max(collisions, len(history)+1-configRevisionsMax)
-	history = append(history[:surplus], OpCreate(fmt.Sprintf("%s/%010d", path, revision), data))
+	history = append(history[:surplus], OpCreate(revisionPath(path, revision), data))
 	return revision, change, history, err
 }
+
+func revisionPath(path string, revision int) string { return fmt.Sprintf("%s/%010d", path, revision) }
 
 func configPath(name string) (string, error) {
 	if len(name) > configNameMax || !configLabels.MatchString(name+".") {

@@ -13,10 +13,10 @@
 // The client keeps one session in the background, whose heartbeats renew all its locks, ephemeral nodes, registrations
 // and shards. The context that is passed to obtain such a handle limits only that call.
 //
-// A handle's own Context ends when the handle is lost or closed. In an outage, a [Lock], an [Ephemeral] and a [Shard]
-// are lost shortly before the cluster can give them to another client, and stay lost. A waiting Lock call, a [KeptNode]
-// and a [Registration] continue in a new session. A process can pause after any check, so protect writes with
-// [Lock.Guard] or [Shard.Guard].
+// A handle's own Context ends when the handle is lost or closed. In an outage, a [Lock], a [SharedLock], a [Delivery],
+// an [Ephemeral] and a [Shard] are lost shortly before the cluster can give them to another client, and stay lost. A
+// call that waits for one, a [KeptNode] and a [Registration] continue in a new session. A process can pause after any
+// check, so protect writes with [Lock.Guard] or [Shard.Guard].
 //
 // # Goroutines
 //

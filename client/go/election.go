@@ -8,6 +8,7 @@ import (
 	"iter"
 
 	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
@@ -21,9 +22,9 @@ type Leader struct {
 }
 
 // Campaign waits until the caller leads the election at path. An election is a lock whose holder publishes a value,
-// such as its address. Close the lock to resign.
+// such as its address. A candidate whose node is deleted joins again. Close the lock to resign.
 func (c *Client) Campaign(ctx context.Context, path string, value []byte) (*Lock, error) {
-	return c.lock(ctx, path, failure.Requesting, &sessionpb.LockClaim{Data: value})
+	return c.lock(ctx, path, failure.Requesting, session.UntilHeld, &sessionpb.LockClaim{Data: value})
 }
 
 // Lead campaigns at path, and calls job whenever the caller becomes the leader. The job's context ends with ctx, or
@@ -33,7 +34,7 @@ func (c *Client) Campaign(ctx context.Context, path string, value []byte) (*Lock
 // still leads. If the job fails while it is being stopped, the result matches both that error and the reason to stop.
 func (c *Client) Lead(ctx context.Context, path string, value []byte, job func(context.Context, *Lock) error) error {
 	for phase := failure.Requesting; ; phase = failure.Maintaining {
-		lock, err := c.lock(ctx, path, phase, &sessionpb.LockClaim{Data: value})
+		lock, err := c.lock(ctx, path, phase, session.UntilHeld, &sessionpb.LockClaim{Data: value})
 		if err != nil {
 			return err
 		}

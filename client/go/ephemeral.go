@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
@@ -21,11 +22,12 @@ func (c *Client) Ephemeral(ctx context.Context, path string, data []byte, option
 func (e *Ephemeral) Path() string { return e.client.root.toClient(e.node) }
 
 // Guard makes a transaction fail unless this node still exists.
-func (e *Ephemeral) Guard() Op { return GuardCreated(e.node, e.token).withoutChroot() }
+func (e *Ephemeral) Guard() Op { return e.guardNode() }
 
 func (c *Client) ephemeral(ctx context.Context, phase failure.Phase, node *pb.Create) (*Ephemeral, error) {
 	e := &Ephemeral{}
-	if err := e.acquire(ctx, c, phase, &sessionpb.Claim{Subject: &sessionpb.Claim_Node{Node: node}}); err != nil {
+	request := &sessionpb.Claim{Subject: &sessionpb.Claim_Node{Node: node}}
+	if err := e.acquire(ctx, c, phase, session.UntilHeld, request); err != nil {
 		return nil, err
 	}
 	return e, nil

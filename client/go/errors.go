@@ -29,6 +29,7 @@ var (
 var (
 	ErrClosed  = failure.ErrClosed
 	ErrLocked  = errors.New("quorate: the lock has another holder")
+	ErrEmpty   = errors.New("quorate: the queue has no free item")
 	ErrRemoved = errors.New("quorate: the instance was deregistered or replaced")
 	ErrNoOwner = errors.New("quorate: the key has no owner")
 )

@@ -11,7 +11,7 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// handle holds one ephemeral node, for a lock or for its own sake. Once it is lost, it stays lost.
+// handle holds one ephemeral node, for a lock, for an item or for its own sake. Once it is lost, it stays lost.
 type handle struct {
 	client *Client
 	claim  *session.Claim
@@ -49,9 +49,13 @@ func (h *handle) release() {
 	h.claim.Release()
 }
 
+func (h *handle) guardNode() Op { return GuardCreated(h.node, h.token).withoutChroot() }
+
 // acquire returns once the subject of request is held.
-func (h *handle) acquire(ctx context.Context, c *Client, phase failure.Phase, request *sessionpb.Claim) error {
-	claim, state, err := c.acquire(ctx, phase, func() *sessionpb.Claim { return request })
+func (h *handle) acquire(
+	ctx context.Context, c *Client, phase failure.Phase, wait session.Wait, request *sessionpb.Claim,
+) error {
+	claim, state, err := c.acquire(ctx, phase, wait, func() *sessionpb.Claim { return request })
 	if err != nil {
 		return err
 	}
@@ -65,13 +69,13 @@ func (h *handle) acquire(ctx context.Context, c *Client, phase failure.Phase, re
 
 // acquire makes one claim after another until one is held, or is rejected for good.
 func (c *Client) acquire(
-	ctx context.Context, phase failure.Phase, newRequest func() *sessionpb.Claim,
+	ctx context.Context, phase failure.Phase, wait session.Wait, newRequest func() *sessionpb.Claim,
 ) (claim *session.Claim, state session.ClaimState, err error) {
 	for {
 		claim, err = retry(ctx, c, phase, func(ctx context.Context) (*session.Claim, error) {
 			claim, err := c.session.Claim(newRequest())
 			if err == nil {
-				state, err = claim.Acquire(ctx)
+				state, err = claim.Acquire(ctx, wait)
 			}
 			return claim, err
 		})

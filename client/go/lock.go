@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
@@ -15,14 +16,15 @@ type Lock struct {
 }
 
 // Lock waits until it holds the lock at path, whose node it creates if needed. Contenders get the lock in the order of
-// their arrival. If ctx ends first, the contender leaves the queue.
+// their arrival. If ctx ends first, the contender leaves the queue. If another client deletes the contender, Lock
+// fails with [ErrGuardFailed].
 func (c *Client) Lock(ctx context.Context, path string) (*Lock, error) {
-	return c.lock(ctx, path, failure.Requesting, &sessionpb.LockClaim{})
+	return c.lock(ctx, path, failure.Requesting, session.UntilDeleted, &sessionpb.LockClaim{})
 }
 
 // TryLock is like [Client.Lock], but fails with [ErrLocked] instead of waiting for another holder.
 func (c *Client) TryLock(ctx context.Context, path string) (*Lock, error) {
-	return c.lock(ctx, path, failure.Requesting, &sessionpb.LockClaim{NoWait: true})
+	return c.lock(ctx, path, failure.Requesting, session.UntilDeleted, &sessionpb.LockClaim{NoWait: true})
 }
 
 // Token returns the fencing token, which is greater than that of every earlier holder.
@@ -32,23 +34,30 @@ func (l *Lock) Token() uint64 { return l.token }
 func (l *Lock) Guard() Op { return GuardLock(l.serverPath, l.Token()).withoutChroot() }
 
 func (c *Client) lock(
-	ctx context.Context, path string, phase failure.Phase, claim *sessionpb.LockClaim,
-) (_ *Lock, err error) {
+	ctx context.Context, path string, phase failure.Phase, wait session.Wait, claim *sessionpb.LockClaim,
+) (*Lock, error) {
+	l := &Lock{serverPath: c.root.toServer(path)}
+	if err := l.contend(ctx, c, path, phase, wait, claim); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// contend joins the queue of the lock at path, and returns once it holds the lock.
+func (h *handle) contend(
+	ctx context.Context, c *Client, path string, phase failure.Phase, wait session.Wait, claim *sessionpb.LockClaim,
+) (err error) {
 	claim.Path = c.root.toServer(path)
 	if c.config.Trace != nil {
 		end := c.config.Trace(ctx, "lock", claim.Path)
 		defer func() { end(err) }()
 	}
 	if err := checkPath(path); err != nil {
-		return nil, err
+		return err
 	}
-	l := &Lock{serverPath: claim.Path}
-	err = l.acquire(ctx, c, phase, &sessionpb.Claim{Subject: &sessionpb.Claim_Lock{Lock: claim}})
+	err = h.acquire(ctx, c, phase, wait, &sessionpb.Claim{Subject: &sessionpb.Claim_Lock{Lock: claim}})
 	if errors.Is(err, ErrNodeExists) {
-		return nil, ErrLocked
+		return ErrLocked
 	}
-	if err != nil {
-		return nil, err
-	}
-	return l, nil
+	return err
 }

@@ -2,6 +2,7 @@ package quorate_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"testing"
@@ -82,6 +83,44 @@ func TestDeletedLockIsLostAndFenced(t *testing.T) {
 	f.is(f.client.Delete(f.ctx, "/lock/"+f.children("/lock")[0], quorate.AnyVersion), nil)
 	f.endsWith(lock.Context(), quorate.ErrLost)
 	f.is(errorOf(f.client.Txn(f.ctx, lock.Guard())), quorate.ErrGuardFailed)
+}
+
+func TestDeletedWaiterFailsButCandidateJoinsAgain(t *testing.T) {
+	f := setUp(t)
+	must(f.client.Lock(f.ctx, "/lock"))
+	writer := inBackground(func() error { return errorOf(f.client.Lock(f.ctx, "/lock")) })
+	reader := inBackground(func() error { return errorOf(f.client.ReadLock(f.ctx, "/lock")) })
+	candidate := inBackground(func() error { return errorOf(f.client.Campaign(f.ctx, "/lock", nil)) })
+	f.awaitChildren("/lock", 4)
+	must(f.client.DeleteTree(f.ctx, "/lock"))
+	f.is(receive(f, writer), quorate.ErrGuardFailed)
+	f.is(receive(f, reader), quorate.ErrGuardFailed)
+	f.is(receive(f, candidate), nil)
+}
+
+func TestReadersShareALockAndExcludeWriters(t *testing.T) {
+	f := setUp(t)
+	first := must(f.client.ReadLock(f.ctx, "/lock"))
+	second := must(f.client.TryReadLock(f.ctx, "/lock"))
+	must(f.client.Txn(f.ctx, first.Guard(), second.Guard()))
+	writer := inBackground(func() error { return errorOf(f.client.Lock(f.ctx, "/lock")) })
+	f.awaitChildren("/lock", 3)
+	f.is(errorOf(f.client.TryReadLock(f.ctx, "/lock")), quorate.ErrLocked)
+	f.is(errors.Join(first.Close(), second.Close(), receive(f, writer)), nil)
+	f.is(errorOf(f.client.Txn(f.ctx, second.Guard())), quorate.ErrGuardFailed)
+}
+
+func TestSemaphoreKeepsItsLimitAndRejectsAnother(t *testing.T) {
+	f := setUp(t)
+	must(f.client.AcquirePermit(f.ctx, "/pool", 2))
+	second := must(f.client.TryAcquirePermit(f.ctx, "/pool", 2))
+	must(f.client.Txn(f.ctx, second.Guard()))
+	f.is(errorOf(f.client.TryAcquirePermit(f.ctx, "/pool", 2)), quorate.ErrLocked)
+	f.is(errorOf(f.client.AcquirePermit(f.ctx, "/pool", 3)), quorate.ErrBadArguments)
+	f.is(errorOf(f.client.AcquirePermit(f.ctx, "/other", 0)), quorate.ErrBadArguments)
+	third := inBackground(func() error { return errorOf(f.client.AcquirePermit(f.ctx, "/pool", 2)) })
+	f.awaitChildren("/pool", 3)
+	f.is(errors.Join(second.Close(), receive(f, third)), nil)
 }
 
 func TestCutOffHolderStopsBeforeItsSuccessorStarts(t *testing.T) {

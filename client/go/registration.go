@@ -154,7 +154,7 @@ func (r *Registration) handOver(claim *session.Claim) {
 // run holds one claim after another, and returns why the registration has ended.
 func (r *Registration) run() error {
 	for phase := failure.Requesting; ; phase = failure.Maintaining {
-		claim, _, err := r.client.acquire(r.task.ctx, phase, r.request)
+		claim, _, err := r.client.acquire(r.task.ctx, phase, session.UntilHeld, r.request)
 		if errors.Is(err, ErrNoNode) || phase == failure.Maintaining && errors.Is(err, ErrNodeExists) {
 			return ErrRemoved
 		}

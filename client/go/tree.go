@@ -38,7 +38,11 @@ func (c *Client) Put(ctx context.Context, path string, data []byte) (*Stat, erro
 // DeleteTree deletes a node and its descendants in one transaction, and returns their number. It fails with
 // [ErrTooLarge] if there are more than 100,000.
 func (c *Client) DeleteTree(ctx context.Context, path string) (int, error) {
-	tree := &pb.DeleteRecursive{Path: c.root.toServer(path), Limit: deleteTreeMax}
+	return c.deleteTree(ctx, c.root.toServer(path))
+}
+
+func (c *Client) deleteTree(ctx context.Context, serverPath string) (int, error) {
+	tree := &pb.DeleteRecursive{Path: serverPath, Limit: deleteTreeMax}
 	request := &sessionpb.Request{Operation: &sessionpb.Request_DeleteRecursive{DeleteRecursive: tree}}
 	reply, err := c.perform(ctx, request)
 	return int(reply.GetWrite().GetDeletedRecursive()), err

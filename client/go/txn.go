@@ -11,6 +11,8 @@ import (
 // Op is an operation or a guard of a transaction.
 type Op struct {
 	encode func(chroot) *pb.MultiOperation
+	// acknowledged is set instead of encode by OpAck, which takes several of the cluster's operations.
+	acknowledged *Delivery
 }
 
 // Result is the result of one [Op].
@@ -23,22 +25,38 @@ type Result struct {
 
 // Txn applies all operations or none, and returns one result for each. If a guard does not hold, it fails with
 // [ErrGuardFailed]. The Detail of an [Error] has the index of the operation that failed.
-func (c *Client) Txn(ctx context.Context, ops ...Op) ([]Result, error) {
+func (c *Client) Txn(ctx context.Context, ops ...Op) (results []Result, err error) {
 	var operations []*pb.MultiOperation
+	// indexes has the index in ops of each of the operations.
+	var indexes []uint32
 	for index, op := range ops {
-		if op.encode == nil {
-			return nil, failure.BadArguments("operation %d is empty", index)
+		steps := []Op{op}
+		if op.acknowledged != nil {
+			steps = op.acknowledged.removal()
+			finish := op.acknowledged.beginAck()
+			defer func() { finish(err) }()
 		}
-		operation := op.encode(c.root)
-		if err := rejectEphemeral(operation.GetCreate()); err != nil {
-			return nil, err
+		for _, step := range steps {
+			if step.encode == nil {
+				return nil, failure.BadArguments("operation %d is empty", index)
+			}
+			operation := step.encode(c.root)
+			if err := rejectEphemeral(operation.GetCreate()); err != nil {
+				return nil, err
+			}
+			operations = append(operations, operation)
+			indexes = append(indexes, uint32(index))
 		}
-		operations = append(operations, operation)
 	}
 	multi := &pb.Multi{Operations: operations}
 	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_Multi{Multi: multi}})
-	var results []Result
-	for _, result := range reply.GetWrite().GetMulti().GetResults() {
+	if detail := reply.GetError(); detail != nil && detail.Operation != nil && int(*detail.Operation) < len(indexes) {
+		detail.Operation = &indexes[*detail.Operation]
+	}
+	for position, result := range reply.GetWrite().GetMulti().GetResults() {
+		if int(indexes[position]) < len(results) {
+			continue
+		}
 		if created := result.GetCreated(); created != nil {
 			results = append(results, Result{Path: c.root.toClient(created.Path), Stat: created.Stat})
 		} else {
@@ -50,14 +68,14 @@ func (c *Client) Txn(ctx context.Context, ops ...Op) ([]Result, error) {
 
 // OpCreate is [Client.Create] in a transaction.
 func OpCreate(path string, data []byte, options ...CreateOption) Op {
-	return Op{func(root chroot) *pb.MultiOperation {
+	return Op{encode: func(root chroot) *pb.MultiOperation {
 		return &pb.MultiOperation{Operation: &pb.MultiOperation_Create{Create: newNode(root, path, data, options)}}
 	}}
 }
 
 // OpSet is [Client.Set] in a transaction.
 func OpSet(path string, data []byte, version int32) Op {
-	return Op{func(root chroot) *pb.MultiOperation {
+	return Op{encode: func(root chroot) *pb.MultiOperation {
 		set := &pb.SetData{Path: root.toServer(path), Data: data, Version: &version}
 		return &pb.MultiOperation{Operation: &pb.MultiOperation_SetData{SetData: set}}
 	}}
@@ -65,7 +83,7 @@ func OpSet(path string, data []byte, version int32) Op {
 
 // OpDelete is [Client.Delete] in a transaction.
 func OpDelete(path string, version int32) Op {
-	return Op{func(root chroot) *pb.MultiOperation {
+	return Op{encode: func(root chroot) *pb.MultiOperation {
 		deletion := &pb.Delete{Path: root.toServer(path), Version: &version}
 		return &pb.MultiOperation{Operation: &pb.MultiOperation_Delete{Delete: deletion}}
 	}}
@@ -73,7 +91,7 @@ func OpDelete(path string, version int32) Op {
 
 // OpCheck requires that a node has the given version, and otherwise fails with [ErrBadVersion] or [ErrNoNode].
 func OpCheck(path string, version int32) Op {
-	return Op{func(root chroot) *pb.MultiOperation {
+	return Op{encode: func(root chroot) *pb.MultiOperation {
 		check := &pb.Check{Path: root.toServer(path), Version: &version}
 		return &pb.MultiOperation{Operation: &pb.MultiOperation_Check{Check: check}}
 	}}
@@ -108,12 +126,12 @@ func GuardLock(path string, token uint64) Op {
 }
 
 func guard(path string, condition func(serverPath string) *pb.Guard) Op {
-	return Op{func(root chroot) *pb.MultiOperation {
+	return Op{encode: func(root chroot) *pb.MultiOperation {
 		return &pb.MultiOperation{Operation: &pb.MultiOperation_Guard{Guard: condition(root.toServer(path))}}
 	}}
 }
 
 // withoutChroot marks the operation's path as the server's own.
 func (op Op) withoutChroot() Op {
-	return Op{func(chroot) *pb.MultiOperation { return op.encode("") }}
+	return Op{encode: func(chroot) *pb.MultiOperation { return op.encode("") }}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log"
 	"net"
 	"strconv"
@@ -14,9 +15,11 @@ import (
 )
 
 const (
-	stepName   = "counter.step"
-	leaderPath = "/counter-leader"
-	totalPath  = "/counter-total"
+	stepName     = "counter.step"
+	leaderPath   = "/counter-leader"
+	totalPath    = "/counter-total"
+	requestsPath = "/counter-requests"
+	reportsPath  = "/counter-reports"
 	// capacity is the number of calls a second that counts as full load.
 	capacity = 1000
 	// linger is how long a stopping instance keeps rejecting the calls of callers that have not seen the hand-over.
@@ -47,6 +50,7 @@ func serve(ctx context.Context, client *quorate.Client, id string) error {
 	tasks.Go(func() { fail(server.Serve(listener)) })
 	tasks.Go(func() { fail(c.followStep(running)) })
 	tasks.Go(func() { fail(c.reportLoad(running)) })
+	tasks.Go(func() { fail(c.work(running)) })
 	tasks.Go(func() { fail(client.Lead(running, leaderPath, []byte(id), c.publishTotal)) })
 	select {
 	case <-ctx.Done():
@@ -64,7 +68,7 @@ func serve(ctx context.Context, client *quorate.Client, id string) error {
 
 // prepare creates the service's nodes, and reads the step before the first call needs it.
 func (c *counters) prepare(ctx context.Context) error {
-	for _, path := range []string{root, totalPath} {
+	for _, path := range []string{root, totalPath, reportsPath} {
 		if _, err := c.client.Create(ctx, path, nil); err != nil && !errors.Is(err, quorate.ErrNodeExists) {
 			return err
 		}
@@ -125,6 +129,31 @@ func (c *counters) publishTotal(ctx context.Context, leadership *quorate.Lock) e
 		_, err := c.client.Txn(ctx, leadership.Guard(), write)
 		return err
 	})
+}
+
+// work writes one report for each request. If this instance fails in between, another one gets the request.
+func (c *counters) work(ctx context.Context) error {
+	requests := c.client.Queue(requestsPath)
+	for {
+		request, err := requests.Receive(ctx)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(c.report(request), request.Release()); err != nil {
+			log.Print(err)
+		}
+	}
+}
+
+func (c *counters) report(request *quorate.Delivery) error {
+	total, err := c.client.Get(request.Context(), totalPath)
+	if err != nil {
+		return err
+	}
+	text := fmt.Appendf(nil, "%s %s", request.Data(), total.Data)
+	report := quorate.OpCreate(reportsPath+"/", text, quorate.Sequential())
+	_, err = c.client.Txn(request.Context(), quorate.OpAck(request), report)
+	return err
 }
 
 // everySecond repeats work until ctx ends. It only logs a failure, because the next round makes up for it.

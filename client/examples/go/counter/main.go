@@ -5,7 +5,8 @@
 //	counter increment ENDPOINTS KEY...
 //
 // The configuration value counter.step says how much an increment adds. One instance keeps the sum of all counters in
-// /counter-total. SIGTERM or Ctrl-C hands an instance's shards over.
+// /counter-total. For each title in the queue /counter-requests, one instance stores that sum below /counter-reports.
+// SIGTERM or Ctrl-C hands an instance's shards over.
 package main
 
 import (

@@ -10,8 +10,8 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// Claim is a lock, an ephemeral node or a registration that the member keeps for the session. It lasts until it is
-// released, the member ends it, or the session expires. It is safe for concurrent use.
+// Claim is a lock, an item, an ephemeral node or a registration that the member keeps for the session. It lasts until
+// it is released, the member ends it, or the session expires. It is safe for concurrent use.
 type Claim struct {
 	driver *Driver
 	// The driver's mutex guards the rest.
@@ -19,7 +19,21 @@ type Claim struct {
 	changed async.Broadcast
 	// held is set by Hold, and ends as soon as the claim is revoked or has ended.
 	held *HeldContext
+	// deletions counts the application's transactions in flight that delete the claim's node.
+	deletions int
 }
+
+// Wait says what makes a caller give up before its claim is held.
+type Wait int
+
+const (
+	// UntilHeld treats the deletion of the claim's node as a loss, after which the caller can claim again.
+	UntilHeld Wait = iota
+	// UntilDeleted fails with GUARD_FAILED if another client deletes the claim's node.
+	UntilDeleted
+	// UntilWaiting fails with NODE_EXISTS if the claim has to wait.
+	UntilWaiting
+)
 
 // ClaimState is what the client knows of a claim at one moment.
 type ClaimState struct {
@@ -33,6 +47,11 @@ type ClaimState struct {
 
 // IsOver reports whether the client must stop relying on the claim.
 func (s ClaimState) IsOver() bool { return s.Notice.GetState() >= sessionpb.Notice_STATE_REVOKED }
+
+// isDeleted reports whether the claim's node has existed, which the token shows, and was deleted without a release.
+func (s ClaimState) isDeleted() bool {
+	return s.Notice.GetToken() != 0 && s.Notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_NO_NODE
+}
 
 // Claim asks the member for the subject of request. The caller must release the result.
 func (d *Driver) Claim(request *sessionpb.Claim) (*Claim, error) {
@@ -65,7 +84,7 @@ func (c *Claim) State() ClaimState {
 
 // Acquire waits until the claim is held in a valid session. If it fails, it has released the claim. ErrLost means that
 // the claim has lost its node or its session before it was held.
-func (c *Claim) Acquire(ctx context.Context) (ClaimState, error) {
+func (c *Claim) Acquire(ctx context.Context, wait Wait) (ClaimState, error) {
 	for {
 		state := c.State()
 		var err error
@@ -74,11 +93,13 @@ func (c *Claim) Acquire(ctx context.Context) (ClaimState, error) {
 			err = failure.ErrClosed
 		case state.IsOver():
 			err = failure.FromDetail(state.Notice.Error)
-			// With a token, NO_NODE means that the node existed, and that another client has deleted it.
-			isDeleted := state.Notice.Token != 0 && state.Notice.Error.GetKind() == pb.ErrorKind_ERROR_KIND_NO_NODE
-			if isDeleted || state.Notice.State == sessionpb.Notice_STATE_REVOKED {
+			if state.isDeleted() && wait == UntilDeleted {
+				err = failure.New(pb.ErrorKind_ERROR_KIND_GUARD_FAILED, "another client has deleted "+state.Notice.Path)
+			} else if state.isDeleted() || state.Notice.State == sessionpb.Notice_STATE_REVOKED {
 				err = failure.ErrLost
 			}
+		case wait == UntilWaiting && state.Notice != nil && state.Notice.State == sessionpb.Notice_STATE_WAITING:
+			err = failure.New(pb.ErrorKind_ERROR_KIND_NODE_EXISTS, "the claim has to wait")
 		case state.Notice.GetState() == sessionpb.Notice_STATE_HELD && state.Period.Remaining() > 0:
 			return state, nil
 		default:
@@ -110,6 +131,19 @@ func (c *Claim) Hold(period *Validity) *HeldContext {
 	c.held = held
 	c.notify()
 	return held
+}
+
+// ExpectDeletion keeps the deletion of the claim's node from counting as a loss until done is called. The notice can
+// overtake the reply to the holder's own transaction, and would then cancel a call that uses the held context.
+func (c *Claim) ExpectDeletion() (done func()) {
+	count := func(change int) {
+		c.driver.mu.Lock()
+		defer c.driver.mu.Unlock()
+		c.deletions += change
+		c.notify()
+	}
+	count(1)
+	return func() { count(-1) }
 }
 
 // AwaitEnd waits for at most a TTL until the claim's nodes are gone. Once the client is closing, that is when its
@@ -153,7 +187,8 @@ func (c *Claim) change(edit func()) {
 // notify runs under the driver's mutex.
 func (c *Claim) notify() {
 	notice := c.entry.notice
-	if c.held != nil && (ClaimState{Notice: notice}).IsOver() {
+	state := ClaimState{Notice: notice}
+	if c.held != nil && state.IsOver() && !(state.isDeleted() && c.deletions > 0) {
 		c.held.End(failure.ErrLost)
 	}
 	if warning := notice.GetError(); warning != nil && !c.entry.hasEnded() {

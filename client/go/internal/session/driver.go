@@ -69,12 +69,15 @@ type Driver struct {
 }
 
 // Start opens a session in the background.
-func Start(open context.Context, conn *transport.Connection, ttl, timeoutMax time.Duration, faults *failure.Log) *Driver {
+func Start(
+	open context.Context, conn *transport.Connection, label string, ttl, timeoutMax time.Duration, faults *failure.Log,
+) *Driver {
 	d := &Driver{
 		conn: conn, faults: faults, ttl: ttl, timeoutMax: timeoutMax, open: open,
 		hasWork: async.NewWakeup(), closed: make(chan struct{}), machine: NewMachine(),
 		failover: newFailover(conn.Addresses(), async.Jitter),
 	}
+	d.machine.label = label
 	d.running, d.stop = context.WithCancel(context.Background())
 	d.failover.setTTL(ttl, timeoutMax)
 	conn.OnDelay(ResponseDelayMax, d.hasten)

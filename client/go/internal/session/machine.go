@@ -37,6 +37,7 @@ const (
 //   - no read is served before the outcome of every earlier write is final;
 //   - reads and watches end with their stream, and claims with their session.
 type Machine struct {
+	label string
 	// identity is nil between two sessions.
 	identity   *sessionpb.ResumeSession
 	stream     streamState
@@ -121,7 +122,9 @@ func (m *Machine) Forget(watch *Watch) bool {
 // that the client has seen, and a cluster that was set up again would never reach the zxid.
 func (m *Machine) Connect(ttl time.Duration) *sessionpb.ClientFrame {
 	timeoutMs := uint32(min(ttl.Milliseconds(), math.MaxUint32))
-	connect := &sessionpb.Connect{Resume: m.identity, TimeoutMs: timeoutMs, WithClaims: true, WholeValues: true}
+	connect := &sessionpb.Connect{
+		Resume: m.identity, TimeoutMs: timeoutMs, WithClaims: true, WholeValues: true, Label: m.label,
+	}
 	return &sessionpb.ClientFrame{Connect: connect, Acknowledged: m.acknowledged}
 }
 

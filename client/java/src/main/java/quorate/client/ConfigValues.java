@@ -1,8 +1,12 @@
 package quorate.client;
 
+import java.time.Instant;
+import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.List;
 import java.util.Locale;
 import java.util.Optional;
+import java.util.OptionalInt;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.regex.Pattern;
@@ -11,6 +15,7 @@ import quorate.client.internal.concurrent.Callbacks;
 import quorate.client.internal.nodes.CacheFeed;
 import quorate.client.internal.nodes.Nodes;
 import quorate.client.internal.nodes.Replica;
+import quorate.client.v1.Child;
 import quorate.client.v1.WatchKind;
 
 /** Reads and writes configuration values. Each is a node, whose children are its latest revisions. */
@@ -46,7 +51,31 @@ final class ConfigValues {
     return new Watch(feed.subscription);
   }
 
-  int put(String name, byte[] value) {
+  List<ConfigRevision> history(String name) {
+    var history = new ArrayList<ConfigRevision>();
+    for (Child child : nodes.childrenWithData(pathOf(name)).await()) {
+      if (!child.hasStat()) {
+        throw new QuorateException(Kind.NO_AUTH, "cannot read the revision " + child.getName() + " of " + name);
+      }
+      if (child.getName().matches("0\\d{9}")) {
+        var value = new ConfigValue(child.getData(), Integer.parseInt(child.getName()));
+        var stat = child.getStat();
+        history.add(new ConfigRevision(value, stat.getMzxid(), Instant.ofEpochMilli(stat.getMtimeMs())));
+      }
+    }
+    return List.copyOf(history);
+  }
+
+  int rollBack(String name, int revision) {
+    var earlier = nodes.get(pathOf(name) + "/" + nameOf(revision)).await();
+    return put(name, earlier.getData().toByteArray(), OptionalInt.empty());
+  }
+
+  void delete(String name) {
+    nodes.deleteRecursive(pathOf(name)).await();
+  }
+
+  int put(String name, byte[] value, OptionalInt expected) {
     String path = pathOf(name);
     if (value.length > VALUE_BYTES_MAX) {
       throw new QuorateException(Kind.TOO_LARGE, "the value exceeds " + VALUE_BYTES_MAX + " bytes");
@@ -55,7 +84,11 @@ final class ConfigValues {
       var transaction = new Transaction(nodes);
       var current = nodes.exists(path).await();
       int revision = current.map(stat -> stat.getVersion() + 2).orElse(1);
-      var newest = String.format(Locale.ROOT, "%010d", revision);
+      if (expected.isPresent() && expected.getAsInt() != revision - 1) {
+        String message = name + " is at revision " + (revision - 1) + ", not " + expected.getAsInt();
+        throw new QuorateException(Kind.BAD_VERSION, message);
+      }
+      var newest = nameOf(revision);
       if (current.isEmpty()) {
         nodes.ensurePath(ROOT);
         transaction.create(path, value);
@@ -70,6 +103,10 @@ final class ConfigValues {
       transaction.create(path + "/" + newest, value).commit();
       return revision;
     }, Kind.GUARD_FAILED, Kind.NODE_EXISTS, Kind.NO_NODE);
+  }
+
+  private static String nameOf(int revision) {
+    return String.format(Locale.ROOT, "%010d", revision);
   }
 
   private static ConfigValue valueOf(Node node) {

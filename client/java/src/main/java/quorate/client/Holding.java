@@ -8,9 +8,9 @@ import quorate.client.internal.session.Session;
 import quorate.client.v1.Guard;
 
 /**
- * A lock, an ephemeral node or a shard, which the client's session holds. It outlasts a lost connection. If no member
- * has renewed the session for 39/40 of the TTL, it is lost, before the cluster can give it to another client, and then
- * stays lost. A process can pause after any check, so protect writes with {@link Transaction#guard} or the
+ * A lock, a delivery, an ephemeral node or a shard, which the client's session holds. It outlasts a lost connection. If
+ * no member has renewed the session for 39/40 of the TTL, it is lost, before the cluster can give it to another client,
+ * and then stays lost. A process can pause after any check, so protect writes with {@link Transaction#guard} or the
  * {@link #token}.
  */
 public abstract sealed class Holding permits LeasedNode, Shard {

@@ -2,6 +2,8 @@ package quorate.client;
 
 import io.grpc.Deadline;
 import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
@@ -14,10 +16,13 @@ import quorate.client.internal.session.Session;
 import quorate.client.internal.transport.Errors;
 import quorate.client.internal.transport.Task;
 import quorate.client.v1.Claim;
+import quorate.client.v1.Guard;
+import quorate.client.v1.NodeAtZxid;
 import quorate.client.v1.Notice;
 
-/** A node that lasts as long as the client's session: an ephemeral node, or a place in a lock's queue. */
-public abstract sealed class LeasedNode extends Holding implements AutoCloseable permits Ephemeral, Lock {
+/** A node that lasts as long as the client's session: an ephemeral node, a place in a lock's queue, or a delivery. */
+public abstract sealed class LeasedNode extends Holding implements AutoCloseable
+    permits Delivery, Ephemeral, Lock, SharedLock {
   /** How long a caller whose time is over still waits for its claim to be withdrawn. */
   private static final Duration WITHDRAWAL_WAIT = Duration.ofMillis(400);
 
@@ -27,19 +32,24 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
   private final Session session;
   private final Loop loop;
   private final Supplier<Claim> subject;
+  /** Whether a waiter whose node is deleted claims again, instead of failing. */
+  private final boolean rejoins;
   /** Completes if the holder closes the handle after its end, and so has stopped working. */
   private final CompletableFuture<Void> stopped = new CompletableFuture<>();
   /** The thread of a leader's job, or null. */
   private volatile Thread worker;
   /** The release waits for this without a time limit. */
   private volatile CompletableFuture<Void> work = CompletableFuture.completedFuture(null);
+  /** The latest transaction with which the holder deletes the node, and whether it has succeeded. */
+  private volatile CompletableFuture<Boolean> deletion = CompletableFuture.completedFuture(false);
   /** The current claim, or null. Only the loop uses it. */
   private Attempt attempt;
 
-  LeasedNode(Session session, String name, Supplier<Claim> subject) {
+  LeasedNode(Session session, String name, boolean rejoins, Supplier<Claim> subject) {
     ClaimTable.checkSize(subject.get());
     this.session = session;
     this.subject = subject;
+    this.rejoins = rejoins;
     loop = session.calls.loop;
     task = new Task(session.calls, this, name);
     // The thread that ends the handle queues the release, so its next claim follows that release.
@@ -73,6 +83,22 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
     Waits.awaitQuietly(session.calls.ttl.dividedBy(2), task.stop());
   }
 
+  @Override
+  Guard guard() {
+    var own = NodeAtZxid.newBuilder().setPath(granted.join().getPath()).setZxid(token());
+    return Guard.newBuilder().setCreated(own).build();
+  }
+
+  /** Keeps the node's deletion from counting as a loss, which could interrupt the holder's own transaction. */
+  final void expectDeletion(CompletableFuture<Boolean> succeeded) {
+    deletion = succeeded;
+    succeeded.thenAccept(isDeleted -> {
+      if (isDeleted) {
+        end();
+      }
+    });
+  }
+
   final void start() {
     task.start(this::claim, this::end);
   }
@@ -90,6 +116,19 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
 
   final void awaitWork() {
     Waits.awaitQuietly(session.calls.timeout, work);
+  }
+
+  /** Returns whether the node is held within {@code wait}. The cluster gets at least half the TTL to respond. */
+  final boolean tryAcquire(Duration wait) {
+    Duration start = Collections.max(List.of(wait, session.calls.ttl.dividedBy(2)));
+    try {
+      return acquire(Waits.after(start), Waits.after(wait));
+    } catch (QuorateException error) {
+      if (error.kind() == Kind.NODE_EXISTS) {
+        return false;
+      }
+      throw error;
+    }
   }
 
   /** Returns whether the node is held by {@code heldBy}. Fails unless the cluster responds by {@code startedBy}. */
@@ -130,7 +169,8 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
   }
 
   private void release() {
-    if (attempt == null) {
+    // After the holder's own deletion, the member ends the claim by itself.
+    if (attempt == null || deletion.getNow(false)) {
       task.finish(null);
     } else {
       session.claims.end(attempt, Claim.Intent.INTENT_RELEASE);
@@ -173,7 +213,13 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
       QuorateException error = notice.hasError() ? Errors.from(notice.getError(), 0) : null;
       if (notice.getState() == Notice.State.STATE_ENDED) {
         boolean wasDeleted = error != null && error.kind() == Kind.NO_NODE && notice.getToken() != 0;
-        onClaimEnded(wasDeleted ? null : error);
+        if (!wasDeleted) {
+          onClaimEnded(error);
+        } else if (rejoins || granted.isDone()) {
+          loop.after(deletion, () -> onClaimEnded(null));
+        } else {
+          onClaimEnded(new QuorateException(Kind.GUARD_FAILED, "another client has deleted " + notice.getPath()));
+        }
         return;
       }
       if (ended.isDone() || isRevoked) {

@@ -14,8 +14,8 @@ public final class Lock extends LeasedNode {
   private final Nodes nodes;
   private final String path;
 
-  Lock(Nodes nodes, LockClaim claim) {
-    super(nodes.session, "the lock " + claim.getPath(), () -> Claim.newBuilder().setLock(claim).build());
+  Lock(Nodes nodes, LockClaim claim, boolean isCandidate) {
+    super(nodes.session, "the lock " + claim.getPath(), isCandidate, () -> Claim.newBuilder().setLock(claim).build());
     this.nodes = nodes;
     path = claim.getPath();
   }

@@ -7,9 +7,9 @@ import io.grpc.ManagedChannelBuilder;
 import io.grpc.MethodDescriptor;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
+import java.util.OptionalInt;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
@@ -311,7 +311,39 @@ public final class Quorate implements AutoCloseable {
 
   /** Sets a configuration value of up to 64 KiB, and returns its revision. */
   public int putConfig(String name, byte[] value) {
-    return configValues.put(name, value);
+    return configValues.put(name, value, OptionalInt.empty());
+  }
+
+  /**
+   * Does the same if {@code revision} is the current one. 0 means that the value must not be set.
+   *
+   * @throws QuorateException {@code BAD_VERSION} if another revision is current
+   */
+  public int putConfigIf(String name, byte[] value, int revision) {
+    return configValues.put(name, value, OptionalInt.of(revision));
+  }
+
+  /** Returns the retained revisions of a configuration value, oldest first. A value that is not set has none. */
+  public List<ConfigRevision> configHistory(String name) {
+    return configValues.history(name);
+  }
+
+  /**
+   * Stores the data of an earlier revision as a new one, and returns the new number.
+   *
+   * @throws QuorateException {@code NO_NODE} if that revision is not retained
+   */
+  public int rollBackConfig(String name, int revision) {
+    return configValues.rollBack(name, revision);
+  }
+
+  /**
+   * Deletes a configuration value with its history.
+   *
+   * @throws QuorateException {@code NO_NODE} if the value is not set
+   */
+  public void deleteConfig(String name) {
+    configValues.delete(name);
   }
 
   /**
@@ -353,10 +385,11 @@ public final class Quorate implements AutoCloseable {
   /**
    * Waits for a lock without a time limit, also through outages.
    *
-   * @throws QuorateException {@code NO_AUTH} or {@code QUOTA_EXCEEDED} if the client may not join the queue
+   * @throws QuorateException {@code NO_AUTH} or {@code QUOTA_EXCEEDED} if the client may not join the queue, or
+   *     {@code GUARD_FAILED} if another client deletes its place in the queue
    */
   public Lock lock(String path) {
-    return campaign(path, new byte[0]);
+    return hold(new Lock(nodes, lockClaim(path).build(), false));
   }
 
   /**
@@ -365,33 +398,55 @@ public final class Quorate implements AutoCloseable {
    * For a strict limit, call this in a gRPC context with a deadline.
    */
   public Optional<Lock> tryLock(String path, Duration wait) {
-    var lock = new Lock(nodes, lockClaim(path, new byte[0]).setNoWait(wait.isZero()).build());
-    Duration start = Collections.max(List.of(wait, calls.ttl.dividedBy(2)));
-    try {
-      return lock.acquire(Waits.after(start), Waits.after(wait)) ? Optional.of(lock) : Optional.empty();
-    } catch (QuorateException error) {
-      if (error.kind() == Kind.NODE_EXISTS) {
-        return Optional.empty();
-      }
-      throw error;
-    }
+    return tryHold(new Lock(nodes, lockClaim(path).setNoWait(wait.isZero()).build(), false), wait);
   }
 
   /**
-   * Waits to become the leader. An election is a lock whose holder publishes a value, such as its address.
+   * Does the same as {@link #lock}, but shares the lock with other readers. Writers call {@code lock}. A reader waits
+   * for all earlier writers, and a writer for all earlier contenders, so neither starves.
+   */
+  public SharedLock readLock(String path) {
+    return hold(new SharedLock(session, lockClaim(path).setReader(true).build()));
+  }
+
+  /** Does the same as {@link #tryLock} for a {@link #readLock}. */
+  public Optional<SharedLock> tryReadLock(String path, Duration wait) {
+    return tryHold(new SharedLock(session, lockClaim(path).setReader(true).setNoWait(wait.isZero()).build()), wait);
+  }
+
+  /**
+   * Does the same as {@link #lock} for a semaphore, which admits as many holders as it has permits.
+   *
+   * @throws QuorateException {@code BAD_ARGUMENTS} if the holders use another number of permits
+   */
+  public SharedLock acquirePermit(String path, int permits) {
+    return hold(new SharedLock(session, permitClaim(path, permits).build()));
+  }
+
+  /** Does the same as {@link #tryLock} for {@link #acquirePermit}. */
+  public Optional<SharedLock> tryAcquirePermit(String path, int permits, Duration wait) {
+    return tryHold(new SharedLock(session, permitClaim(path, permits).setNoWait(wait.isZero()).build()), wait);
+  }
+
+  /** Returns the work queue at this path, whose node need not exist yet. */
+  public WorkQueue queue(String path) {
+    return new WorkQueue(nodes, path);
+  }
+
+  /**
+   * Waits to become the leader. An election is a lock whose holder publishes a value, such as its address. A
+   * candidate whose node is deleted joins again.
    *
    * @throws QuorateException {@code NO_AUTH} or {@code QUOTA_EXCEEDED} if the client may not join the queue
    */
   public Lock campaign(String path, byte[] value) {
-    var lock = new Lock(nodes, lockClaim(path, value).build());
-    lock.acquire(Waits.never(), Waits.never());
-    return lock;
+    return hold(new Lock(nodes, lockClaim(path).setData(ByteString.copyFrom(value)).build(), true));
   }
 
   /** Joins an election, and runs the job in the background whenever this candidate leads. */
   public LeaderLoop lead(String path, byte[] value, LeaderLoop.Job job) {
-    LockClaim claim = lockClaim(path, value).build();
-    return new LeaderLoop(calls, path, () -> new Lock(nodes, claim), job);
+    LockClaim claim = lockClaim(path).setData(ByteString.copyFrom(value)).build();
+    return new LeaderLoop(calls, path, () -> new Lock(nodes, claim, true), job);
   }
 
   /** Returns the leader of an election, or the holder of a lock. */
@@ -555,8 +610,24 @@ public final class Quorate implements AutoCloseable {
     return handles.filter(Registration.class::isInstance).map(Registration.class::cast);
   }
 
-  private LockClaim.Builder lockClaim(String path, byte[] value) {
-    return LockClaim.newBuilder().setPath(chroot.toServer(path)).setData(ByteString.copyFrom(value));
+  private LockClaim.Builder lockClaim(String path) {
+    return LockClaim.newBuilder().setPath(chroot.toServer(path)).setData(ByteString.EMPTY);
+  }
+
+  private LockClaim.Builder permitClaim(String path, int permits) {
+    if (permits < 1) {
+      throw new QuorateException(Kind.BAD_ARGUMENTS, "permits must be at least 1");
+    }
+    return lockClaim(path).setPermits(permits);
+  }
+
+  private static <N extends LeasedNode> N hold(N node) {
+    node.acquire(Waits.never(), Waits.never());
+    return node;
+  }
+
+  private static <N extends LeasedNode> Optional<N> tryHold(N node, Duration wait) {
+    return node.tryAcquire(wait) ? Optional.of(node) : Optional.empty();
   }
 
   private Ephemeral ephemeral(Create request) {

@@ -30,6 +30,7 @@ public final class QuorateBuilder {
   private MemberDialer.Security security;
   private Consumer<ManagedChannelBuilder<?>> configure = channel -> {};
   private Login login;
+  private String label;
   private String namespace = "default";
   private Duration timeout = Duration.ofSeconds(15);
   private Duration ttl = Duration.ofSeconds(10);
@@ -53,6 +54,12 @@ public final class QuorateBuilder {
   /** Sets the namespace of services whose names have none. A team's namespace is its name. */
   public QuorateBuilder namespace(String namespace) {
     this.namespace = Objects.requireNonNull(namespace);
+    return this;
+  }
+
+  /** Names the client to operators, in at most 256 bytes. The default is {@code PROGRAM@HOST:PID}. */
+  public QuorateBuilder label(String label) {
+    this.label = Labels.checked(label);
     return this;
   }
 
@@ -131,7 +138,7 @@ public final class QuorateBuilder {
     var loop = new Loop();
     var connection = new Connection(loop, new MemberDialer(loop, endpoints.addresses(), security, configure), login);
     var calls = new Calls(loop, connection, timeout, ttl);
-    var session = new Session(calls);
+    var session = new Session(calls, label == null ? Labels.ofProcess() : label);
     loop.execute(session::start);
     try {
       Waits.await(deadline, connection.worked);

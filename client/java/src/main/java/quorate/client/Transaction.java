@@ -1,6 +1,8 @@
 package quorate.client;
 
 import com.google.protobuf.ByteString;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import quorate.client.internal.nodes.Chroot;
 import quorate.client.internal.nodes.Nodes;
@@ -14,13 +16,14 @@ public final class Transaction {
   private final Nodes nodes;
   private final Chroot chroot;
   private final Multi.Builder request = Multi.newBuilder();
+  private final List<Delivery> acknowledged = new ArrayList<>(0);
 
   Transaction(Nodes nodes) {
     this.nodes = nodes;
     chroot = nodes.chroot;
   }
 
-  /** Requires that the cluster still grants this lock, shard or ephemeral node. */
+  /** Requires that the cluster still grants this lock, shard, delivery or ephemeral node. */
   public Transaction guard(Holding holding) {
     request.addOperationsBuilder().setGuard(holding.guard());
     return this;
@@ -87,17 +90,47 @@ public final class Transaction {
   }
 
   /**
+   * Does the same as {@link Delivery#ack}, so that the other operations take effect once for each item. It counts as
+   * three operations.
+   */
+  public Transaction ack(Delivery delivery) {
+    guard(delivery);
+    request.addOperationsBuilder().getDeleteBuilder().setPath(delivery.granted.join().getPath());
+    request.addOperationsBuilder().getDeleteBuilder().setPath(delivery.itemPath());
+    acknowledged.add(delivery);
+    return this;
+  }
+
+  /**
    * Returns one result for each operation.
    *
    * @throws QuorateException {@code GUARD_FAILED}, or the error of the
    *     {@linkplain QuorateException#operation operation} that has failed
    */
   public MultiResponse commit() {
-    return nodes.commit(request.build()).await();
+    var call = nodes.commit(request.build());
+    var succeeded = beginAcks();
+    try {
+      MultiResponse response = call.await();
+      succeeded.complete(true);
+      return response;
+    } finally {
+      succeeded.complete(false);
+    }
   }
 
   /** Does the same as {@link #commit}, without blocking. */
   public CompletableFuture<MultiResponse> commitAsync() {
-    return nodes.commit(request.build()).async();
+    var call = nodes.commit(request.build());
+    var succeeded = beginAcks();
+    var response = call.async();
+    response.whenComplete((result, error) -> succeeded.complete(error == null));
+    return response;
+  }
+
+  private CompletableFuture<Boolean> beginAcks() {
+    var succeeded = new CompletableFuture<Boolean>();
+    acknowledged.forEach(delivery -> delivery.expectDeletion(succeeded));
+    return succeeded;
   }
 }

@@ -81,13 +81,45 @@ class LocksTest extends ClusterFixture {
   }
 
   @Test
-  void deletingALockEndsItsHolderAndRequeuesItsWaiter() throws Exception {
+  void deletingALockEndsItsHolderAndWaitersAndRequeuesItsCandidate() throws Exception {
     var holder = client.lock("/lock");
-    var waiter = background(() -> client.lock("/lock"));
-    eventually(() -> client.children("/lock").size() == 2);
+    var writer = background(() -> client.lock("/lock"));
+    var reader = background(() -> client.readLock("/lock"));
+    var candidate = background(() -> client.campaign("/lock", EMPTY));
+    eventually(() -> client.children("/lock").size() == 4);
     quorate("delete", "--recursive", "/" + name + "/lock");
     holder.lost().get();
-    assertTrue(waiter.get().isValid());
+    assertFails(Kind.GUARD_FAILED, writer);
+    assertFails(Kind.GUARD_FAILED, reader);
+    assertTrue(candidate.get().isValid());
+  }
+
+  @Test
+  void readersShareALockAndExcludeWriters() throws Exception {
+    var first = client.readLock("/lock");
+    var second = client.tryReadLock("/lock", Duration.ZERO).orElseThrow();
+    client.transaction().guard(first).guard(second).commit();
+    var writer = background(() -> client.lock("/lock"));
+    eventually(() -> client.children("/lock").size() == 3);
+    assertTrue(client.tryReadLock("/lock", Duration.ZERO).isEmpty());
+    first.close();
+    second.close();
+    assertTrue(writer.get().isValid());
+    assertFails(Kind.GUARD_FAILED, client.transaction().guard(second)::commit);
+  }
+
+  @Test
+  void aSemaphoreKeepsItsLimitAndRejectsAnother() throws Exception {
+    client.acquirePermit("/pool", 2);
+    var second = client.tryAcquirePermit("/pool", 2, Duration.ZERO).orElseThrow();
+    client.transaction().guard(second).commit();
+    assertTrue(client.tryAcquirePermit("/pool", 2, Duration.ZERO).isEmpty());
+    assertFails(Kind.BAD_ARGUMENTS, () -> client.acquirePermit("/pool", 3));
+    assertFails(Kind.BAD_ARGUMENTS, () -> client.acquirePermit("/other", 0));
+    var third = background(() -> client.acquirePermit("/pool", 2));
+    eventually(() -> client.children("/pool").size() == 3);
+    second.close();
+    assertTrue(third.get().isValid());
   }
 
   @Test

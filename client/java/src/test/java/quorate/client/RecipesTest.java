@@ -115,6 +115,39 @@ class RecipesTest extends ClusterFixture {
     assertEquals(35, client.config(name).orElseThrow().revision());
     assertEquals(32, connect(Quorate.builder(MEMBER)).children("/quorate/config/" + name).size());
     assertFails(Kind.BAD_ARGUMENTS, () -> client.config("a/b"));
+    assertFails(Kind.BAD_VERSION, () -> client.putConfigIf(name, EMPTY, 34));
+    assertEquals(36, client.putConfigIf(name, "c".getBytes(), 35));
+    assertFails(Kind.NO_NODE, () -> client.rollBackConfig(name, 4));
+    assertEquals(37, client.rollBackConfig(name, 36));
+    assertEquals(6, client.configHistory(name).get(0).value().revision());
+    assertEquals("c", client.configHistory(name).get(31).value().text());
+    client.deleteConfig(name);
+    assertFails(Kind.NO_NODE, () -> client.deleteConfig(name));
+    assertEquals(List.of(), client.configHistory(name));
+    assertEquals(1, client.putConfigIf(name, EMPTY, 0));
+  }
+
+  @Test
+  void anItemReturnsUntilItIsAcknowledged() throws Exception {
+    var jobs = client.queue("/a/jobs");
+    assertEquals(Optional.empty(), jobs.tryReceive(Duration.ZERO));
+    jobs.put("one".getBytes());
+    jobs.put("two".getBytes());
+    var lost = connect(relayed().ttl(SHORT_TTL)).queue("/a/jobs").receive();
+    assertEquals(List.of("one", 1), List.of(lost.data().toStringUtf8(), lost.attempt()));
+    assertEquals("two", jobs.receive().data().toStringUtf8());
+    relay.cut();
+    var released = jobs.receive();
+    assertFalse(lost.isValid());
+    assertFails(Kind.GUARD_FAILED, client.transaction().ack(lost)::commit);
+    released.release();
+    var last = jobs.tryReceive(Duration.ZERO).orElseThrow();
+    assertEquals(List.of("one", 3), List.of(last.data().toStringUtf8(), last.attempt()));
+    assertFails(Kind.NO_NODE, client.transaction().ack(last).delete("/missing")::commit);
+    assertTrue(last.isValid());
+    client.transaction().ack(last).create("/done", EMPTY).commit();
+    assertFalse(last.isValid());
+    assertEquals(List.of("item-0000000001"), client.children("/a/jobs"));
   }
 
   @Test

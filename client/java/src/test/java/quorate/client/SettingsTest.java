@@ -18,6 +18,13 @@ class SettingsTest {
   }
 
   @Test
+  void theDefaultLabelHasNoArgumentsAndFitsItsLimit() {
+    assertEquals("example.Main", Labels.program("example.Main --password secret", "lib/a.jar"));
+    assertEquals("shop.jar", Labels.program("/my apps/shop.jar /secret", "/my apps/shop.jar"));
+    assertEquals("a" + "\u00e9".repeat(127), Labels.cut("a" + "\u00e9".repeat(128)));
+  }
+
+  @Test
   void malformedAndAmbiguousSettingsAreRejected() {
     for (String text : List.of("", "a:1,", "/x", "a:0", "a:b", "a:1/x,b:1/y", "a:1/x/", "a:1//x", "a:1/x/..")) {
       assertThrows(IllegalArgumentException.class, () -> Quorate.builder(text), text);
@@ -25,6 +32,7 @@ class SettingsTest {
     var builder = Quorate.builder("a:1/x");
     assertThrows(IllegalArgumentException.class, () -> builder.chroot("/y"));
     assertThrows(IllegalArgumentException.class, () -> builder.timeout(Duration.ofMinutes(5)));
+    assertThrows(IllegalArgumentException.class, () -> builder.label("\u00e9".repeat(129)));
     assertThrows(IllegalArgumentException.class, () -> builder.ttl(Duration.ZERO));
     assertThrows(IllegalArgumentException.class, () -> builder.auth("not-a-token"));
     var error = assertThrows(IllegalArgumentException.class, () -> builder.auth("ann:secret"));

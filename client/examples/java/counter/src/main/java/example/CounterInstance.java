@@ -21,15 +21,21 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import quorate.client.ConfigValue;
+import quorate.client.Delivery;
 import quorate.client.LeaderLoop;
 import quorate.client.Lock;
 import quorate.client.Quorate;
 import quorate.client.QuorateException;
+import quorate.client.QuorateException.Kind;
 import quorate.client.Registration;
 import quorate.client.Watch;
+import quorate.client.v1.CreateMode;
 import quorate.client.v1.Instance;
 
-/** One instance. It follows its configuration, holds shards, reports its load, and sums the counters while it leads. */
+/**
+ * One instance. It follows its configuration, holds shards, reports its load, writes the requested reports, and sums
+ * the counters while it leads.
+ */
 final class CounterInstance implements AutoCloseable {
   private static final System.Logger LOG = System.getLogger("counter");
   private static final String ADDRESS = "127.0.0.1";
@@ -48,6 +54,7 @@ final class CounterInstance implements AutoCloseable {
   private final CompletableFuture<Registration> registered = new CompletableFuture<>();
   private final LeaderLoop leader;
   private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
+  private final Thread worker = new Thread(this::work);
   private final AtomicInteger requests = new AtomicInteger();
   private volatile long step = 1;
 
@@ -61,6 +68,8 @@ final class CounterInstance implements AutoCloseable {
     var instance = Instance.newBuilder().setId(id).setAddress(ADDRESS).putPorts("main", server.start().getPort());
     registered.complete(client.register("counter", instance.build(), SHARDS, counters));
     leader = client.lead("/counter-leader", id.getBytes(StandardCharsets.UTF_8), this::publishTotals);
+    client.ensurePath("/counter-reports");
+    worker.start();
     timer.scheduleWithFixedDelay(this::reportLoad, 0, 1, TimeUnit.SECONDS);
   }
 
@@ -76,6 +85,7 @@ final class CounterInstance implements AutoCloseable {
       return;
     }
     timer.shutdown();
+    worker.interrupt();
     leader.close();
     registered.join().drainAndClose(DRAIN_WINDOW);
     configuration.close();
@@ -126,6 +136,28 @@ final class CounterInstance implements AutoCloseable {
       byte[] total = Long.toString(counters.total()).getBytes(StandardCharsets.UTF_8);
       client.transaction().guard(leadership).set("/counter-total", total).commit();
       Thread.sleep(1000);
+    }
+  }
+
+  /** Writes one report for each request. If this instance fails in between, another one gets the request. */
+  private void work() {
+    var queue = client.queue("/counter-requests");
+    try {
+      while (true) {
+        report(queue.receive());
+      }
+    } catch (QuorateException error) {
+      LOG.log(error.kind() == Kind.CANCELLED ? Level.DEBUG : Level.ERROR, "the worker has stopped", error);
+    }
+  }
+
+  private void report(Delivery request) {
+    try (request) {
+      byte[] report = (request.data().toStringUtf8() + " " + counters.total()).getBytes(StandardCharsets.UTF_8);
+      var transaction = client.transaction().ack(request);
+      transaction.create("/counter-reports/", report, CreateMode.CREATE_MODE_PERSISTENT_SEQUENTIAL).commit();
+    } catch (QuorateException error) {
+      LOG.log(Level.WARNING, "failed to write a report", error);
     }
   }
 

@@ -18,6 +18,7 @@ import quorate.client.internal.session.Session;
 import quorate.client.internal.transport.Retries;
 import quorate.client.v1.Acl;
 import quorate.client.v1.Child;
+import quorate.client.v1.Consistency;
 import quorate.client.v1.Create;
 import quorate.client.v1.CreateMode;
 import quorate.client.v1.Delete;
@@ -86,6 +87,19 @@ public final class Nodes {
     request.getListBuilder().setPath(chroot.toServer(path));
     return new Call<>(
         request, reply -> reply.getRead().getChildren().getChildrenList().stream().map(Child::getName).toList());
+  }
+
+  public Call<List<Child>> childrenWithData(String path) {
+    var request = Request.newBuilder();
+    request.getListBuilder().setPath(chroot.toServer(path)).setWithStat(true).setWithData(true);
+    return new Call<>(request, reply -> reply.getRead().getChildren().getChildrenList()).ifMissing(List.of());
+  }
+
+  /** Reads a node that a notice has named. The member that has sent the notice also has the node. */
+  public Call<NodeData> getNoticed(String serverPath) {
+    var request = Request.newBuilder().setGet(Get.newBuilder().setPath(serverPath));
+    request.getConsistencyBuilder().setLevel(Consistency.Level.LEVEL_SESSION);
+    return new Call<>(request, reply -> reply.getRead().getData());
   }
 
   public Call<NodeAcl> acl(String path) {
@@ -166,7 +180,11 @@ public final class Nodes {
   }
 
   public Stat createWithParents(String path, byte[] data) {
-    var request = Request.newBuilder().setCreate(creation(path, data, CreateMode.CREATE_MODE_PERSISTENT));
+    return createWithParents(path, data, CreateMode.CREATE_MODE_PERSISTENT);
+  }
+
+  public Stat createWithParents(String path, byte[] data, CreateMode mode) {
+    var request = Request.newBuilder().setCreate(creation(path, data, mode));
     var create = new Call<>(request, reply -> reply.getWrite().getCreated().getStat());
     int slash = path.lastIndexOf('/');
     try {

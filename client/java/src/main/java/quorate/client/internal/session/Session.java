@@ -65,11 +65,12 @@ public final class Session implements Connection.Owner {
   private boolean isStepQueued;
   private boolean isClosed;
 
-  public Session(Calls calls) {
+  public Session(Calls calls, String label) {
     Callbacks.reserveThreads();
     this.calls = calls;
     connection = calls.connection;
     state = new SessionState(calls.ttl, new Random(), this::wake, calls.retryLog::report);
+    state.label = label;
     claims = state.claims;
     watches = state.watches;
   }

@@ -40,6 +40,7 @@ final class SessionState {
   final Pipeline pipeline;
   final ClaimTable claims;
   final WatchTable watches;
+  String label = "";
   private final Duration requestedTtl;
   private Phase phase = Phase.DETACHED;
   /** The session's id, password and TTL, or null. Other threads read it, and {@link #validUntil}. */
@@ -108,7 +109,7 @@ final class SessionState {
     checkedAt = now;
     // An emptied cluster would never reach a last zxid. None is needed, because all reads are linearizable.
     var connect = Connect.newBuilder().setTimeoutMs((int) requestedTtl.toMillis());
-    connect.setWithClaims(true).setWholeValues(true);
+    connect.setWithClaims(true).setWholeValues(true).setLabel(label);
     if (lease != null) {
       connect.getResumeBuilder().setSessionId(lease.getSessionId()).setPassword(lease.getPassword());
     }
