@@ -3,12 +3,16 @@
 import signal
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
-from support.cluster import Cluster
+import pytest
+
+from support.cluster import Cluster, frozen
 from support.polling import eventually
 
-from . import programs
+from . import programs, workload
+from .driver import LANGUAGES, TTL
 
 KEYS = [f"key-{number}" for number in range(16)]
 ROUNDS = 10
@@ -81,3 +85,38 @@ def test_each_language_calls_the_instances_of_all(stack):
     for language in COUNTERS:
         service.increment(language)
     service.await_total()
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_an_instance_survives_an_expiry_and_an_outage(stack, language):
+    service = Service(stack, 1)
+    cluster, cli = service.cluster, service.cluster.cli
+    instance = service.start(language, language)
+    reports = []
+
+    def check(step):
+        """Uses the setting, the service, the leader's job and the worker."""
+
+        def increment():
+            command = [programs.counter("go"), "increment", service.endpoints, "key", "key"]
+            return [int(word) for word in subprocess.check_output(command, text=True).split()[1::2]]
+
+        cli.run("config", "put", "counter.step", step)
+        eventually(lambda: service.holds_shards(language), True, interval=0.25)
+        total = eventually(lambda: (values := increment())[0] + step == values[1] and values[1])
+        eventually(lambda: cli.run("get", "/counter-total").strip(), str(total))
+        cli.run("create", "--sequential", "--parents", "/counter-requests/item-", step)
+        eventually(lambda: cli.run("ls", "/counter-requests").split(), [])
+        reports.append(f"{step} {total}")
+        names = cli.run("ls", "/counter-reports").split()
+        assert [cli.run("get", f"/counter-reports/{name}").strip() for name in names] == reports
+
+    check(2)
+    with frozen(instance):
+        eventually(lambda: workload.sessions(cluster), [], interval=1)
+    check(3)
+    cluster.kill(0)
+    # The instance gives up all that it holds.
+    time.sleep(TTL + 1)
+    cluster.restart(0)
+    check(4)

@@ -14,13 +14,13 @@ from support.proxy import Proxy
 
 from .driver import LANGUAGES, LONG_TTL, Driver
 
-DRIVERS = LANGUAGES
+DRIVERS = (*LANGUAGES, "python", "rust")
 # This outlasts a probe that a stale member holds.
 STALE_SECONDS = 8
 INSTANCES = 20
 
 
-@pytest.mark.parametrize("language", LANGUAGES)
+@pytest.mark.parametrize("language", DRIVERS)
 def test_an_outage_costs_one_connection_for_each_address(stack: ExitStack, language: str) -> None:
     cluster = stack.enter_context(Cluster(3))
     cluster.cli.run("create", "/node", "")

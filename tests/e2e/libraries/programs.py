@@ -1,6 +1,5 @@
 """Builds the drivers and the counter examples, each once in a run."""
 
-import os
 import shlex
 import shutil
 from functools import cache
@@ -25,14 +24,9 @@ def driver(name: str) -> Path:
             return builds.python_program(HERE.parent / "recovery/kazoo_driver.py")
         case [language, "released" | "rebuilt" as generation]:
             old = builds.released_sources(*LIBRARY_PATHS, "tests/e2e/libraries")
-            return build(language, old / "tests/e2e/libraries", libraries() if generation == "rebuilt" else old)
+            return build(language, old / "tests/e2e/libraries", ROOT if generation == "rebuilt" else old)
         case _:
-            return build(name, HERE, libraries())
-
-
-def libraries() -> Path:
-    """Returns the tree with the Go and Java libraries under test: the checkout, or the last release if $LIBRARIES is set."""
-    return builds.released_sources(*LIBRARY_PATHS) if os.environ.get("LIBRARIES") else ROOT
+            return build(name, HERE, ROOT)
 
 
 def build(language: str, drivers: Path, tree: Path) -> Path:
@@ -60,10 +54,10 @@ def counter(language: str) -> Path:
     if language == "rust":
         return builds.rust_example("sharded_counter")
     if language == "go":
-        return build_go(ROOT / "client/examples/go", "./counter", libraries())
+        return build_go(ROOT / "client/examples/go", "./counter", ROOT)
     # Building the driver compiles the library.
     driver("java")
-    target = libraries() / "client/java/target"
+    target = ROOT / "client/java/target"
     classes = builds.new_directory()
     classpath = f"{classes}:{target}/classes:{(target / 'classpath').read_text().strip()}"
     sources = ROOT.glob("client/examples/java/counter/src/main/java/*/*.java")

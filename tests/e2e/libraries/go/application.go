@@ -79,3 +79,34 @@ func (d *driver) write(path string, timeout time.Duration) {
 	}
 	fmt.Println("wrote", path, kindOf(err), found)
 }
+
+func (d *driver) receive(ctx context.Context, path, done string) error {
+	job, err := d.client.Queue(path).Receive(ctx)
+	if err != nil {
+		log.Print("receive: ", err)
+		return nil
+	}
+	d.track(path+"/"+string(job.Data()), uint64(job.Attempt()), job, either(ctx, job.Context()))
+	result := quorate.OpCreate(fmt.Sprintf("%s/%s-%d", done, job.Data(), job.Attempt()), nil)
+	if _, err := d.client.Txn(job.Context(), quorate.OpAck(job), result); err != nil {
+		log.Print("ack: ", err)
+	}
+	return job.Release()
+}
+
+func (d *driver) revise(name string) {
+	ctx := context.Background()
+	_, first := d.client.SetConfigValueIf(ctx, name, []byte("a"), 0)
+	_, second := d.client.SetConfigValueIf(ctx, name, []byte("b"), 1)
+	_, third := d.client.RollBackConfigValue(ctx, name, 1)
+	history, err := d.client.ConfigHistory(ctx, name)
+	if err = errors.Join(first, second, third, err, d.client.DeleteConfigValue(ctx, name)); err != nil {
+		log.Print("revise: ", err)
+		return
+	}
+	var values []string
+	for _, revision := range history {
+		values = append(values, string(revision.Data))
+	}
+	fmt.Println("saw", strings.Join(values, ","))
+}

@@ -144,7 +144,15 @@ func (d *driver) run(command, name string, args []string) (any, error) {
 		}
 		return nil, err
 	case "lock":
-		d.lock(name)
+		d.startHolder(name, func(ctx context.Context) error { return d.lock(ctx, name, args) })
+		return nil, nil
+	case "put":
+		return nil, d.client.Queue(name).Put(ctx, []byte(args[0]))
+	case "receive":
+		d.startHolder(name, func(ctx context.Context) error { return d.receive(ctx, name, args[0]) })
+		return nil, nil
+	case "revise":
+		go d.revise(name)
 		return nil, nil
 	case "unlock":
 		return nil, d.unlocks[name]()
@@ -206,24 +214,44 @@ func (d *driver) observe(path string) {
 	}
 }
 
-func (d *driver) lock(path string) {
+// startHolder runs hold with a context that the command `unlock` ends.
+func (d *driver) startHolder(path string, hold func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	closed := make(chan error, 1)
 	d.unlocks[path] = func() error {
 		cancel()
 		return <-closed
 	}
-	go func() {
-		defer close(closed)
-		lock, err := d.client.Lock(ctx, path)
-		if err != nil {
-			log.Print("lock: ", err)
-			return
-		}
-		context.AfterFunc(lock.Context(), cancel)
-		d.track(path, lock.Token(), lock, ctx.Done())
-		closed <- lock.Close()
-	}()
+	go func() { closed <- hold(ctx) }()
+}
+
+func (d *driver) lock(ctx context.Context, path string, mode []string) (err error) {
+	var lock interface {
+		holding
+		Token() uint64
+		Context() context.Context
+		Close() error
+	}
+	switch {
+	case len(mode) == 0:
+		lock, err = d.client.Lock(ctx, path)
+	case mode[0] == "read":
+		lock, err = d.client.ReadLock(ctx, path)
+	default:
+		lock, err = d.client.AcquirePermit(ctx, path, number(mode[0]))
+	}
+	if err != nil {
+		log.Print("lock: ", err)
+		return nil
+	}
+	d.track(path, lock.Token(), lock, either(ctx, lock.Context()))
+	return lock.Close()
+}
+
+func either(first, second context.Context) <-chan struct{} {
+	ctx, cancel := context.WithCancel(first)
+	context.AfterFunc(second, cancel)
+	return ctx.Done()
 }
 
 func (d *driver) register(ctx context.Context, service string, shards int) (err error) {

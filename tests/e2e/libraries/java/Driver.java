@@ -26,6 +26,7 @@ import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadLocalRandom;
@@ -35,8 +36,9 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.zip.CRC32;
 import quorate.client.ConnectionState;
+import quorate.client.Delivery;
 import quorate.client.Holding;
-import quorate.client.Lock;
+import quorate.client.LeasedNode;
 import quorate.client.Quorate;
 import quorate.client.QuorateException;
 import quorate.client.Registration;
@@ -159,10 +161,11 @@ public final class Driver {
       case "observe" -> client.watchLeader(name,
           leader -> System.out.println("saw " + leader.map(each -> each.getData().toStringUtf8()).orElse("nobody")));
       case "ephemeral" -> began(name, client.ephemeral(name, new byte[0]));
-      case "lock" -> {
-        waiters.put(name, new Thread(() -> began(name, client.lock(name))));
-        waiters.get(name).start();
-      }
+      case "lock" -> startWaiter(name, () -> began(name, words.length == 2 ? client.lock(name)
+          : words[2].equals("read") ? client.readLock(name) : client.acquirePermit(name, Integer.parseInt(words[2]))));
+      case "put" -> client.queue(name).put(words[2].getBytes());
+      case "receive" -> startWaiter(name, () -> receive(name, words[2]));
+      case "revise" -> writers.execute(() -> revise(name));
       case "unlock" -> unlock(name);
       case "register" -> register(name, Integer.parseInt(words[2]));
       case "leave" -> registrations.remove(name).close();
@@ -331,10 +334,37 @@ public final class Driver {
     watch.ended().whenComplete((result, error) -> System.out.println("gap " + path));
   }
 
+  private void startWaiter(String path, Runnable wait) {
+    waiters.put(path, new Thread(wait));
+    waiters.get(path).start();
+  }
+
+  private void receive(String path, String done) {
+    try (var job = client.queue(path).receive()) {
+      String data = job.data().toStringUtf8();
+      began(path + "/" + data, job);
+      try {
+        job.lost().get();
+      } catch (InterruptedException | ExecutionException unlocked) {
+        ended(path + "/" + data, job);
+        client.transaction().ack(job).create(done + "/" + data + "-" + job.attempt(), new byte[0]).commit();
+      }
+    }
+  }
+
+  private void revise(String name) {
+    client.putConfigIf(name, "a".getBytes(), 0);
+    client.putConfigIf(name, "b".getBytes(), 1);
+    client.rollBackConfig(name, 1);
+    var values = client.configHistory(name).stream().map(revision -> revision.value().text()).toList();
+    client.deleteConfig(name);
+    System.out.println("saw " + String.join(",", values));
+  }
+
   private void unlock(String path) throws InterruptedException {
     waiters.get(path).interrupt();
     waiters.remove(path).join();
-    if (latest.get(path) instanceof Lock lock) {
+    if (latest.get(path) instanceof LeasedNode lock) {
       ended(path, lock);
       lock.close();
     }
@@ -366,7 +396,7 @@ public final class Driver {
   private synchronized void began(String name, Holding holding) {
     latest.put(name, holding);
     lastValid.put(holding, now());
-    System.out.println("began " + name + " " + holding.token() + " " + lastValid.get(holding));
+    System.out.println("began " + name + " " + tokenOf(holding) + " " + lastValid.get(holding));
     holding.lost().thenRun(() -> {
       long started = now();
       System.out.println("notified " + name + " " + started);
@@ -378,8 +408,12 @@ public final class Driver {
   private synchronized void ended(String name, Holding holding) {
     sample();
     if (lastValid.containsKey(holding)) {
-      System.out.println("ended " + name + " " + holding.token() + " " + lastValid.remove(holding));
+      System.out.println("ended " + name + " " + tokenOf(holding) + " " + lastValid.remove(holding));
     }
+  }
+
+  private static long tokenOf(Holding holding) {
+    return holding instanceof Delivery job ? job.attempt() : holding.token();
   }
 
   private synchronized void sample() {

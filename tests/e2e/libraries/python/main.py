@@ -1,7 +1,7 @@
 """Exposes the Python SDK through the protocol in ../README.md.
 
-Registrations, shards, services and tree caches are opened once, and must recover by themselves. The other objects end
-with their session, a denial or a full quota, and the driver opens them again on the same client.
+The client must continue in its next session by itself. The driver only repeats a wait for a lock that has failed, and
+opens a watch again after a denial or a full quota.
 """
 
 import logging
@@ -18,8 +18,9 @@ from typing import TypeVar
 import quorate
 
 T = TypeVar("T")
+Holding = quorate.Lock | quorate.Membership | quorate.Lease | quorate.Delivery
 POLL_INTERVAL = 0.05
-ENDS_A_WATCH = (quorate.SessionExpiredError, quorate.AuthFailedError, quorate.NoAuthError, quorate.QuotaExceededError)
+ENDS_A_WATCH = (quorate.AuthFailedError, quorate.NoAuthError, quorate.QuotaExceededError)
 
 log = logging.getLogger("application")
 logging.basicConfig(level=logging.WARNING)
@@ -31,6 +32,7 @@ registrations: dict[str, quorate.Registration] = {}
 shard_sets: dict[str, quorate.Shards] = {}
 caches: dict[str, quorate.TreeCache] = {}
 holders: dict[str, tuple[threading.Thread, threading.Event]] = {}
+kept: dict[str, quorate.KeptNode] = {}
 tokens: dict[str, int] = {}
 # The argument of the latest command `callbacks`.
 mode = "return"
@@ -61,10 +63,9 @@ def kind_of(error: quorate.Error) -> str:
 
 
 def retry(call: Callable[[], T]) -> T:
-    """Repeats a call in a live session. Unlike an open object, a new call may be rejected during a fault."""
+    """Repeats a call. Unlike an open object, a new call may be rejected during a fault."""
     while True:
         try:
-            client.ensure_session()
             return call()
         except (quorate.ClosedError, quorate.WatchGapError):
             raise
@@ -114,11 +115,11 @@ def show(values: Iterable[bytes]) -> None:
         wait_while("block")
 
 
-def track(name: str, holding: quorate.Lock | quorate.Membership | quorate.Lease, stop: threading.Event) -> None:
+def track(name: str, holding: Holding, stop: threading.Event) -> None:
     """Prints when a holding begins, and the last time at which it was valid."""
     valid_at = now()
-    tokens[name] = holding.token
-    say("began", name, holding.token, valid_at)
+    token = tokens[name] = holding.attempt if isinstance(holding, quorate.Delivery) else holding.token
+    say("began", name, token, valid_at)
     is_stopped = False
     while not is_stopped:
         is_stopped = stop.wait(POLL_INTERVAL)
@@ -127,7 +128,7 @@ def track(name: str, holding: quorate.Lock | quorate.Membership | quorate.Lease,
         if not holding.held:
             break
         valid_at = checked_at
-    say("ended", name, holding.token, valid_at)
+    say("ended", name, token, valid_at)
 
 
 def start_holder(name: str, work: Callable[..., None], *arguments: object) -> None:
@@ -149,18 +150,26 @@ def hold(path: str, acquire: Callable[[], quorate.Lock | quorate.Membership], st
         log.warning("the holding ended: %r", error)
 
 
-def lead(path: str) -> None:
-    while True:
-        hold(path, partial(client.campaign, path, b""), threading.Event())
-        wait_while("hang")
+def run_job(path: str, leadership: quorate.Leadership) -> None:
+    track(path, leadership, threading.Event())
+    wait_while("hang")
 
 
-def keep(path: str) -> None:
-    while True:
-        retry(partial(client.create, path, ephemeral=True))
-        session = client.session_id
-        while client.session_id == session and client.state != "expired":
-            time.sleep(POLL_INTERVAL)
+def receive(path: str, done: str, stop: threading.Event) -> None:
+    with client.queue(path).receive() as job:
+        data = job.data.decode()
+        track(f"{path}/{data}", job, stop)
+        if stop.is_set():
+            client.transaction().ack(job).create(f"{done}/{data}-{job.attempt}").commit()
+
+
+def revise(config: quorate.Config) -> None:
+    config.put(b"a", revision=0)
+    config.put(b"b", revision=1)
+    config.rollback(1)
+    values = [revision.data.decode() for revision in config.history()]
+    config.delete()
+    say("saw", ",".join(values))
 
 
 def serve(service: str, shards: quorate.Shards) -> None:
@@ -177,7 +186,6 @@ def serve(service: str, shards: quorate.Shards) -> None:
 def attempt(call: Callable[[str], object], path: str) -> str:
     """Returns OK, or the kind of the call's error."""
     try:
-        client.ensure_session()
         call(path)
     except quorate.Error as error:
         return kind_of(error)
@@ -198,7 +206,6 @@ def run(words: list[str]) -> str:
         case ["fenced", name, path, data]:
             client.transaction().guard_lock(name, tokens[name]).set(path, data.encode()).commit()
         case ["watch", path]:
-            client.ensure_session()
             spawn(watch_node, path, client.get(path).zxid)
         case ["cache", path]:
             caches[path] = client.tree_cache(path, survive_expiry=True)
@@ -232,6 +239,16 @@ def run(words: list[str]) -> str:
             return owner.id if owner else ""
         case ["lock", path]:
             start_holder(path, hold, partial(client.lock, path))
+        case ["lock", path, "read"]:
+            start_holder(path, hold, partial(client.read_lock, path))
+        case ["lock", path, permits]:
+            start_holder(path, hold, partial(client.semaphore, path, int(permits)))
+        case ["put", path, data]:
+            client.queue(path).put(data.encode())
+        case ["receive", path, done]:
+            start_holder(path, receive, done)
+        case ["revise", name]:
+            spawn(revise, client.config(name))
         case ["unlock", path]:
             stop_holder(path)
         case ["queue", path]:
@@ -241,13 +258,12 @@ def run(words: list[str]) -> str:
         case ["join", path]:
             start_holder(path, hold, lambda: client.group(path).join(instance_id.encode()))
         case ["lead", path]:
-            spawn(lead, path)
+            spawn(client.lead, path, partial(run_job, path))
         case ["keep", path]:
-            spawn(keep, path)
+            kept[path] = client.keep_ephemeral(path)
         case ["write", path, _]:
             spawn(write, path)
         case ["register", service, count]:
-            client.ensure_session()
             registrations[service] = client.register(service, instance_id, "127.0.0.1", 1)
             if int(count):
                 shard_sets[service] = registrations[service].shards(int(count))

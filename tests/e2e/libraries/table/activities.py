@@ -16,7 +16,9 @@ from support import polling
 from ..driver import TTL, CommandError, Holding
 from .deployment import (
     BURST,
+    DONE,
     ELECTION,
+    JOBS,
     LARGE,
     LOCKS,
     LONG_TTL_MS,
@@ -24,6 +26,7 @@ from .deployment import (
     QUEUE,
     SERVICE,
     SHARDED,
+    SHARES,
     SMALL,
     VACANT,
     WATCHED,
@@ -106,6 +109,53 @@ def waiters(deployment: Deployment, fault: Fault) -> Steps:
     if keeps("waiters", fault):
         assert [turn.token for turn in turns] == sorted(places), "waiters have lost their places"
     assert received <= count * WAITER_BYTES_MAX, f"each waiter has received {received // count} bytes"
+
+
+def shared_lock(mode: str, rival: bytes, deployment: Deployment, fault: Fault) -> Steps:
+    """A read lock or a permit that follows another holder's stays, or is given up as a lock is."""
+    client, path = deployment.client, f"{SHARES}/{mode}"
+    request = locks_pb2.AcquireRequest(path=path, ttl_ms=LONG_TTL_MS, data=rival)
+    deployment.call(locks_pb2_grpc.LocksStub(deployment.channel).Acquire, request)
+    client.send("lock", path, mode)
+    [held] = eventually(lambda: holdings(deployment, path))
+    yield
+    expect_loss("lock", fault, [held])
+    yield
+    eventually(lambda: (held.token in deployment.nodes(path)) == (held.ended == math.inf))
+    assert_kept("lock", fault, [held])
+    if not fault.is_final:
+        client.send("unlock", path)
+        client.send("lock", path, mode)
+        eventually(lambda: client.held(path).get(path, 0) > held.token)
+
+
+def work_queue(deployment: Deployment, fault: Fault) -> Steps:
+    """A consumer keeps its item, or learns that the item has returned. The acknowledgement takes effect once."""
+    client = deployment.client
+    client.send("put", JOBS, "job")
+    client.send("receive", JOBS, DONE)
+    held = eventually(lambda: holdings(deployment, JOBS))
+    yield
+    expect_loss("lock", fault, held)
+    yield
+    assert_kept("lock", fault, held)
+    if fault.is_final:
+        eventually(lambda: deployment.nodes(JOBS, 2), {})
+        assert deployment.nodes(JOBS), "the item was lost"
+        return
+
+    def acknowledge() -> dict[int, str]:
+        client.send("unlock", JOBS)
+        if items := deployment.nodes(JOBS):
+            client.send("receive", JOBS, DONE)
+            eventually(lambda: client.held(JOBS))
+        return items
+
+    eventually(acknowledge, {})
+    attempt = holdings(deployment, JOBS)[-1].token
+    assert list(deployment.nodes(DONE).values()) == [f"{DONE}/job-{attempt}"]
+    assert attempt == 1 or not keeps("lock", fault)
+    assert attempt > 1 or "lock" not in fault.takes
 
 
 def leader(deployment: Deployment, fault: Fault) -> Steps:
@@ -294,6 +344,20 @@ def configuration(deployment: Deployment, fault: Fault) -> Steps:
     eventually(lambda: "after" in reader.seen)
 
 
+def revisions(deployment: Deployment, fault: Fault) -> Steps:
+    """Each conditional write, rollback and deletion of a configuration value takes effect once."""
+    is_served = fault.accepts_writes and not fault.is_idle
+    yield
+    if is_served:
+        deployment.client.send("revise", "shop.revised")
+    yield
+    if not is_served:
+        eventually(lambda: results(deployment, deployment.start_writes(1, TTL)), {"OK"})
+        deployment.client.send("revise", "shop.revised")
+    eventually(lambda: "a,b,a" in deployment.client.seen)
+    assert deployment.operator.attempt("config", "get", "shop.revised").returncode != 0
+
+
 def writes(deployment: Deployment, fault: Fault) -> Steps:
     """A write takes effect as its result says. If that is unknown, the next read gives the final outcome."""
     timeout = 3 * TTL if fault.accepts_writes else TTL // 2
@@ -369,6 +433,9 @@ def log_entries(deployment: Deployment, fault: Fault) -> Steps:
 ACTIVITIES: dict[str, Callable[[Deployment, Fault], Steps]] = {
     "waiters": waiters,
     "lock": lock,
+    "read_lock": partial(shared_lock, "read", b"r"),
+    "semaphore": partial(shared_lock, "2", b"permits=2"),
+    "work_queue": work_queue,
     "leader": leader,
     "observer": observer,
     "ephemeral": ephemeral,
@@ -380,6 +447,7 @@ ACTIVITIES: dict[str, Callable[[Deployment, Fault], Steps]] = {
     "large_cache": partial(cache, LARGE),
     "transactions": transactions,
     "configuration": configuration,
+    "revisions": revisions,
     "writes": writes,
     "requests": requests,
     "connections": connections,
@@ -392,8 +460,8 @@ def holdings(deployment: Deployment, prefix: str) -> list[Holding]:
 
 
 def handles(deployment: Deployment) -> int:
-    """Counts the locks, waiters and shards, with the leadership, the ephemeral node and the two instances."""
-    return deployment.setup.locks + deployment.setup.waiters + SHARDS + 4
+    """Counts the locks, waiters and shards, and one for each other thing that the client holds."""
+    return deployment.setup.locks + deployment.setup.waiters + SHARDS + 7
 
 
 def keeps(activity: str, fault: Fault) -> bool:

@@ -27,6 +27,9 @@ HOME = "/apps/shop"
 LOCKS = f"{HOME}/locks"
 QUEUE = f"{HOME}/queue"
 ELECTION = f"{HOME}/election"
+SHARES = f"{HOME}/shares"
+JOBS = f"{HOME}/jobs"
+DONE = f"{HOME}/done"
 PRESENCE = f"{HOME}/presence"
 WRITES = f"{HOME}/writes"
 SERVICE = "shop/plain"
@@ -148,7 +151,8 @@ class Deployment:
         self.operator.run("role", "grant", "shop", "token:operator")
         self.token = self.cluster.directory / "token"
         self.issue_token("1h")
-        paths = [LOCKS, QUEUE, ELECTION, PRESENCE, WRITES, "/shared", SMALL, LARGE, BURST, *SIZES, *self._busy]
+        paths = [LOCKS, QUEUE, ELECTION, SHARES, JOBS, DONE, PRESENCE, WRITES]
+        paths += ["/shared", SMALL, LARGE, BURST, *SIZES, *self._busy]
         creates = [{"create": {"path": path, "data": b"0" if path in SIZES else b""}} for path in paths]
         self.call(self.znodes.Multi, znodes_pb2.MultiRequest(operations=creates))
 

@@ -20,8 +20,8 @@ CLOSED = "closed closed_after_expiry"
 
 NOT_APPLICABLE: list[Rule] = [
     ("throwing_callbacks", "python rust", "*", "the SDK has streams, and never calls the application"),
-    ("deletion", "python rust", "ephemeral", "the SDK has no handle that keeps an ephemeral node"),
     (CLOSED, "*", "observer watch small_cache large_cache transactions configuration", "the client follows nothing"),
+    (CLOSED, "*", "revisions", "the client writes nothing"),
     (f"{CLOSED} deletion", "*", "health", "the instance is gone for good"),
     ("withdrawn_right", "*", "health", "a member checks the right again when it writes a report"),
     ("at_rest at_rest+long_ttl", "*", "health", "an idle client reports nothing"),

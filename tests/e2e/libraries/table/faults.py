@@ -16,7 +16,7 @@ from support.command_line import Quorate, run
 from support.polling import eventually
 
 from ..driver import TTL
-from .deployment import ELECTION, LOCKS, PRESENCE, SERVICE, SHARDED, Deployment, Setup
+from .deployment import ELECTION, JOBS, LOCKS, PRESENCE, SERVICE, SHARDED, SHARES, Deployment, Setup
 
 Steps = Iterator[None]
 WRITERS = 60
@@ -31,7 +31,8 @@ class Fault:
     setup: Setup = field(default_factory=Setup)
     # A holding that the client has stopped renewing is gone by then.
     seconds: float = TTL + 2
-    # The activities that must lose what they hold, and those for which the manual leaves that open.
+    # The activities that must lose what they hold, and those for which the manual leaves that open. `lock` also
+    # stands for read locks, permits and deliveries.
     takes: tuple[str, ...] = ()
     may_take: tuple[str, ...] = ()
     # An operator takes them, so the client cannot know in advance.
@@ -157,7 +158,8 @@ def withdrawn_right(deployment: Deployment) -> Steps:
 
 
 def deletion(deployment: Deployment) -> Steps:
-    deployment.delete(*(deployment.nodes(LOCKS, 2) | deployment.nodes(ELECTION) | deployment.nodes(PRESENCE)).values())
+    for root, depth in (LOCKS, 2), (SHARES, 2), (JOBS, 2), (ELECTION, 1), (PRESENCE, 1):
+        deployment.delete(*deployment.nodes(root, depth).values())
     for service in SERVICE, SHARDED:
         deployment.operator.run("service", "deregister", service, deployment.client.id)
     yield
