@@ -123,7 +123,7 @@ func (b *Backend) fail(cause error) {
 func (b *Backend) change(apply func()) {
 	b.balancer.mu.Lock()
 	defer b.balancer.mu.Unlock()
-	if b.balancer.backends[b.ID] != b {
+	if b.balancer.backend(b.ID) != b {
 		return
 	}
 	before := b.state

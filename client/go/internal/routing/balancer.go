@@ -26,10 +26,11 @@ type Balancer struct {
 	// view is nil after a change. The next call builds it, so that a burst of changes costs only one.
 	view atomic.Pointer[view]
 
-	mu          sync.Mutex
-	table       *Table
+	mu    sync.Mutex
+	table *Table
+	// targets and backends correspond, and are sorted by id. Rebuilding a map for each change would cost far more.
 	targets     []*Target
-	backends    map[string]*Backend
+	backends    []*Backend
 	stateCounts [Failed + 1]int
 	isClosed    bool
 }
@@ -46,17 +47,23 @@ func (b *Balancer) Update(table *Table) {
 	}
 	b.table = table
 	b.targets = table.callable()
-	unused := b.backends
-	b.backends = make(map[string]*Backend, len(b.targets))
-	for _, target := range b.targets {
+	old := b.backends
+	var unused []*Backend
+	b.backends = make([]*Backend, len(b.targets))
+	for index, target := range b.targets {
+		for len(old) > 0 && old[0].ID < target.Id {
+			unused = append(unused, old[0])
+			old = old[1:]
+		}
 		address := table.addressOf(target)
-		if backend := unused[target.Id]; backend != nil && backend.Address.equals(address) {
-			b.backends[target.Id] = backend
-			delete(unused, target.Id)
+		if len(old) > 0 && old[0].ID == target.Id && old[0].Address.equals(address) {
+			b.backends[index] = old[0]
+			old = old[1:]
 		} else {
-			b.connect(&Backend{ID: target.Id, Address: address, history: &history{}})
+			b.connect(index, &Backend{ID: target.Id, Address: address, history: &history{}})
 		}
 	}
+	unused = append(unused, old...)
 	for _, backend := range unused {
 		backend.close()
 	}
@@ -76,12 +83,20 @@ func (b *Balancer) Close() {
 	b.view.Store(nil)
 }
 
-func (b *Balancer) connect(backend *Backend) {
+// backend returns the backend with an id, or nil.
+func (b *Balancer) backend(id string) *Backend {
+	if index, isKnown := search(b.targets, id); isKnown {
+		return b.backends[index]
+	}
+	return nil
+}
+
+func (b *Balancer) connect(index int, backend *Backend) {
 	backend.balancer = b
 	backend.Connection, backend.state = b.network.Connect(backend)
 	backend.wasReady = backend.state == Ready || backend.IsSuspect
 	b.stateCounts[backend.state]++
-	b.backends[backend.ID] = backend
+	b.backends[index] = backend
 }
 
 func (b *Balancer) invalidate() {
@@ -135,7 +150,8 @@ func (b *Balancer) reconnect(backend *Backend) {
 		backend.timeouts.Store(0)
 		backend.close()
 		next := &Backend{ID: backend.ID, Address: backend.Address, IsSuspect: true, history: backend.history}
-		b.connect(next)
+		index, _ := search(b.targets, next.ID)
+		b.connect(index, next)
 		next.fail(errUnresponsive)
 		b.invalidate()
 	})

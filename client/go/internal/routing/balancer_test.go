@@ -79,17 +79,17 @@ func TestStandbyGetsCallsOnlyAfterAFailedAttempt(t *testing.T) {
 		b := newBench(t, `rules {tiers {groups: 1 pools {weight: 1}} tiers {groups: 2 pools {weight: 1}}}`,
 			"", "group: 2")
 		b.hasShares(plain, 100, 0)
-		b.backends["a"].Disconnected()
+		b.backend("a").Disconnected()
 		equal(t, b.refusal(plain()), ErrWait)
-		b.backends["a"].ConnectFailed(io.EOF)
-		b.backends["a"].Disconnected()
+		b.backend("a").ConnectFailed(io.EOF)
+		b.backend("a").Disconnected()
 		b.hasShares(plain, 0, 100)
 
-		b.backends["b"].ConnectFailed(io.EOF)
+		b.backend("b").ConnectFailed(io.EOF)
 		equal(t, b.refusal(plain()), ErrWait)
 		time.Sleep(2 * recoveryTimeout)
 		equal(t, b.refusal(plain()).Error(), "has no connection to its instance a: EOF")
-		b.backends["a"].Connected()
+		b.backend("a").Connected()
 		b.hasShares(plain, 100, 0)
 	})
 }
@@ -105,7 +105,7 @@ func TestRouteAppliesWhileItHasAnInstance(t *testing.T) {
 	b.hasShares(request("/new/a", "1", "2"), 0, 0, 100)
 	b.hasShares(request("/new/a", "1"), 90, 10, 0)
 	b.hasShares(request("/old", "1,2"), 90, 10, 0)
-	b.backends["c"].ConnectFailed(io.EOF)
+	b.backend("c").ConnectFailed(io.EOF)
 	b.hasShares(request("/new/a", "1,2"), 90, 10, 0)
 }
 
@@ -121,8 +121,8 @@ func TestFailoverMovesOnlyTheKeysOfAFailedInstance(t *testing.T) {
 		releases := []string{`release: "1"`, `release: "2"`, `release: "3"`}
 		healthy, failing := newBench(t, plan, releases...), newBench(t, plan, releases...)
 		strict := newBench(t, plan+" enforces_ownership: true", releases...)
-		failing.backends["b"].ConnectFailed(io.EOF)
-		strict.backends["b"].ConnectFailed(io.EOF)
+		failing.backend("b").ConnectFailed(io.EOF)
+		strict.backend("b").ConnectFailed(io.EOF)
 		for key := range 200 {
 			owner := healthy.run(keyed(key))
 			equal(t, failing.run(keyed(key)) != owner, owner == "b")
@@ -137,7 +137,7 @@ func TestHotKeySpillsOverWithFailover(t *testing.T) {
 	for range 80 {
 		b.start(keyed(1))
 	}
-	equal(t, b.backends[owner].inFlight.Load(), 50)
+	equal(t, b.backend(owner).inFlight.Load(), 50)
 }
 
 func TestEjectionGrowsIsLimitedAndEndsSlowly(t *testing.T) {
@@ -161,7 +161,7 @@ func TestEjectionGrowsIsLimitedAndEndsSlowly(t *testing.T) {
 		fail("a", 5)
 		time.Sleep(15 * time.Second)
 		b.hasShares(plain, 0, 100)
-		b.backends["b"].ConnectFailed(io.EOF)
+		b.backend("b").ConnectFailed(io.EOF)
 		b.hasShares(plain, 100, 0)
 	})
 }
@@ -232,10 +232,10 @@ func TestRestartEndsAnEjectionButAReconnectDoesNot(t *testing.T) {
 			time.Sleep(time.Second)
 			attempt.Finish(Timeout)
 		}
-		b.backends["a"].Connected()
+		b.backend("a").Connected()
 		b.hasShares(plain, 0, 100)
-		b.backends["a"].ConnectFailed(io.EOF)
-		b.backends["a"].Connected()
+		b.backend("a").ConnectFailed(io.EOF)
+		b.backend("a").Connected()
 		b.hasShares(plain, 50, 50)
 	})
 }

@@ -119,7 +119,7 @@ func (p *pool) byKey(call *Call, worst grade) *candidate {
 		return nil
 	}
 	for id := range table.walk(table.placementOf(p.planned), call.Hash) {
-		if c := p.view.byID[id]; p.contains(c.target) && isAcceptable(c) {
+		if c := p.view.candidate(id); p.contains(c.target) && isAcceptable(c) {
 			return c
 		}
 	}

@@ -21,6 +21,8 @@ const (
 type ring struct {
 	// A member keeps its slot for as long as it is on the ring. A free slot has no id.
 	slots []member
+	// order has the members' slots, sorted by id.
+	order []int
 	arcs  [arcCount][]point
 }
 
@@ -34,7 +36,7 @@ type point struct {
 func arcOf(hash uint64) int { return int(hash >> (64 - arcBits)) }
 
 func (r *ring) update(members []member) placement {
-	slots := r.assignSlots(members)
+	slots, order := r.assignSlots(members)
 	if slices.Equal(slots, r.slots) {
 		return r
 	}
@@ -57,7 +59,7 @@ func (r *ring) update(members []member) placement {
 			isChanged[arc] = true
 		}
 	}
-	next := &ring{slots: slots, arcs: r.arcs}
+	next := &ring{slots: slots, order: order, arcs: r.arcs}
 	for arc := range arcCount {
 		if isChanged[arc] {
 			next.arcs[arc] = next.merge(r.arcs[arc], kept, added[arc])
@@ -67,27 +69,31 @@ func (r *ring) update(members []member) placement {
 }
 
 // assignSlots leaves known members in their slots, and puts new members into free ones.
-func (r *ring) assignSlots(members []member) []member {
-	slotOf := make(map[string]int, len(r.slots))
-	for slot, member := range r.slots {
-		slotOf[member.id] = slot
-	}
-	slots := make([]member, max(len(r.slots), len(members)))
-	var joining []member
-	for _, member := range members {
-		if slot, isKnown := slotOf[member.id]; isKnown {
-			slots[slot] = member
+func (r *ring) assignSlots(members []member) (slots []member, order []int) {
+	slots = make([]member, max(len(r.slots), len(members)))
+	order = make([]int, len(members))
+	var joining []int
+	known := r.order
+	for index, member := range members {
+		for len(known) > 0 && r.slots[known[0]].id < member.id {
+			known = known[1:]
+		}
+		if len(known) > 0 && r.slots[known[0]].id == member.id {
+			order[index] = known[0]
+			slots[known[0]] = member
+			known = known[1:]
 		} else {
-			joining = append(joining, member)
+			joining = append(joining, index)
 		}
 	}
 	for slot := 0; len(joining) > 0; slot++ {
 		if slots[slot].id == "" {
-			slots[slot] = joining[0]
+			order[joining[0]] = slot
+			slots[slot] = members[joining[0]]
 			joining = joining[1:]
 		}
 	}
-	return slots
+	return slots, order
 }
 
 // merge returns an arc's kept and added points, in order.

@@ -27,24 +27,29 @@ func TestUpdatedRingEqualsANewOne(t *testing.T) {
 	}
 }
 
-func BenchmarkChangeAmong2000(b *testing.B) {
+func BenchmarkChangeAmong2000(b *testing.B)  { benchmarkChange(b, 2000) }
+func BenchmarkChangeAmong20000(b *testing.B) { benchmarkChange(b, 20_000) }
+
+func benchmarkChange(b *testing.B, instances int) {
 	for _, algorithm := range []string{"RING_HASH", "MAGLEV"} {
 		b.Run(algorithm, func(b *testing.B) {
 			caller := newBench(b, oneTier+"policy {balancing: BALANCING_"+algorithm+"}")
 			count := 0
+			// Members limit a ring to 2^20 points by default.
+			points := uint32(min(256, 1<<20/instances))
 			put := func(targets int) {
 				update := &pb.WatchRoutingResponse{}
 				for range targets {
 					count++
 					update.Put = append(update.Put, &Target{
-						Id: fmt.Sprint(count % 2000), Endpoint: fmt.Sprint("host:", count),
-						Group: 1, Rings: []*pb.RingPoints{{Points: 256}},
+						Id: fmt.Sprint(count % instances), Endpoint: fmt.Sprint("host:", count),
+						Group: 1, Rings: []*pb.RingPoints{{Points: points}},
 					})
 				}
 				caller.Update(caller.table.Apply(update))
 				caller.run(keyed(1))
 			}
-			put(2000)
+			put(instances)
 			for b.Loop() {
 				put(1)
 			}

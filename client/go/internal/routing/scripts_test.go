@@ -90,9 +90,9 @@ func (p *player) play(words []string, expected string) {
 	case "wait":
 		time.Sleep(time.Duration(number(p, words[1])) * time.Millisecond)
 	case "refuse":
-		p.backends[words[1]].ConnectFailed(io.EOF)
+		p.backend(words[1]).ConnectFailed(io.EOF)
 	case "accept":
-		p.backends[words[1]].Connected()
+		p.backend(words[1]).Connected()
 	case "calls":
 		for range number(p, words[2]) {
 			p.startAt(words[1]).Finish(outcomes[words[3]])
@@ -154,7 +154,7 @@ func TestTimeoutsMoveNoCallToAReleaseWithTheWeightZero(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		setup := "instance a v1 0\ninstance b v2 0\ntier 0 v1=100\ntier 0 all"
 		p := &player{benchOf(t, setup), map[string]*Call{}, map[string]*Attempt{}}
-		for first := p.backends["a"]; p.backends["a"] == first; {
+		for first := p.backend("a"); p.backend("a") == first; {
 			attempt := p.startAt("a")
 			time.Sleep(countedTimeoutMin)
 			attempt.Finish(Timeout)

@@ -98,7 +98,7 @@ func (t *Table) Owner(hash uint64) *Target {
 
 // callable returns the targets that may get calls, sorted by id.
 func (t *Table) callable() []*Target {
-	targets := slices.Collect(t.targets.all())
+	targets := slices.AppendSeq(make([]*Target, 0, t.targets.count()), t.targets.all())
 	// An instance that gets no other calls may still hold shards.
 	if len(t.holders) > 0 {
 		return targets

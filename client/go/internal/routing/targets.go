@@ -90,13 +90,19 @@ func (l *targetList) find(id string) (number, index int, isKnown bool) {
 	if len(l.chunks) == 0 {
 		return 0, 0, false
 	}
-	compare := func(target *Target, id string) int { return strings.Compare(target.Id, id) }
 	// The last chunk also takes the ids beyond its end.
 	number, _ = slices.BinarySearchFunc(l.chunks[:len(l.chunks)-1], id, func(c *chunk, id string) int {
-		return compare(c.targets[len(c.targets)-1], id)
+		return strings.Compare(c.targets[len(c.targets)-1].Id, id)
 	})
-	index, isKnown = slices.BinarySearchFunc(l.chunks[number].targets, id, compare)
+	index, isKnown = search(l.chunks[number].targets, id)
 	return number, index, isKnown
+}
+
+// search finds an id among targets that are sorted by theirs.
+func search(targets []*Target, id string) (index int, isKnown bool) {
+	return slices.BinarySearchFunc(targets, id, func(target *Target, id string) int {
+		return strings.Compare(target.Id, id)
+	})
 }
 
 // own returns a chunk that no other list shares.

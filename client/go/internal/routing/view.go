@@ -20,9 +20,10 @@ var (
 
 // view is an immutable combination of a table with the states of its instances.
 type view struct {
-	table      *Table
+	table *Table
+	// targets and candidates correspond, and are sorted by id.
+	targets    []*Target
 	candidates []candidate
-	byID       map[string]*candidate
 	// tiers has the tiers of each rule. They are built on first use, because most serve only for failover.
 	tiers [][]func() *tier
 	// expires is when an ejection ends or a weight grows, or zero.
@@ -41,12 +42,11 @@ type candidate struct {
 	weight uint64
 }
 
-func newView(table *Table, targets []*Target, backends map[string]*Backend, now time.Time) *view {
-	v := &view{table: table, candidates: make([]candidate, len(targets))}
-	v.byID = make(map[string]*candidate, len(targets))
+func newView(table *Table, targets []*Target, backends []*Backend, now time.Time) *view {
+	v := &view{table: table, targets: targets, candidates: make([]candidate, len(targets))}
 	outlier := table.outlier()
 	for index, target := range targets {
-		backend := backends[target.Id]
+		backend := backends[index]
 		share, changes := backend.share(millis(outlier.SlowStartMs), now)
 		if !changes.IsZero() && (v.expires.IsZero() || changes.Before(v.expires)) {
 			v.expires = changes
@@ -57,7 +57,6 @@ func newView(table *Table, targets []*Target, backends map[string]*Backend, now 
 			isReplaced: backend.state == Recovering && backend.failure == errUnresponsive,
 			weight:     uint64(1000 * share * float64(max(target.Weight, 1))),
 		}
-		v.byID[target.Id] = &v.candidates[index]
 	}
 	for _, rule := range table.Plan.GetRules() {
 		var tiers []func() *tier
@@ -67,6 +66,14 @@ func newView(table *Table, targets []*Target, backends map[string]*Backend, now 
 		v.tiers = append(v.tiers, tiers)
 	}
 	return v
+}
+
+// candidate returns the candidate with an id, or nil.
+func (v *view) candidate(id string) *candidate {
+	if index, isKnown := search(v.targets, id); isKnown {
+		return &v.candidates[index]
+	}
+	return nil
 }
 
 func (v *view) isValid(now time.Time) bool {
@@ -114,7 +121,7 @@ func isSplit(tier *pb.RoutingTier) bool { return len(tier.Pools) > 0 && tier.Poo
 
 func (v *view) chooseOwner(hash uint64) (*candidate, error) {
 	owner := v.table.Owner(hash)
-	if chosen := v.byID[owner.GetId()]; chosen != nil {
+	if chosen := v.candidate(owner.GetId()); chosen != nil {
 		return chosen, nil
 	}
 	// Holders and targets arrive on separate streams.
