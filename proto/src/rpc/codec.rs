@@ -17,10 +17,16 @@ use tonic_prost::ProstDecoder;
 pub struct Outgoing(Box<dyn WriteMessage>);
 
 trait WriteMessage: Send + Sync {
+    fn bytes(&self) -> usize;
+
     fn write(&self, frame: &mut EncodeBuf<'_>);
 }
 
 impl<M: Message> WriteMessage for M {
+    fn bytes(&self) -> usize {
+        self.encoded_len()
+    }
+
     fn write(&self, frame: &mut EncodeBuf<'_>) {
         frame.reserve(self.encoded_len());
         self.encode_raw(frame);
@@ -31,6 +37,11 @@ impl Outgoing {
     /// Erases the type of `message`.
     pub fn new(message: impl Message + 'static) -> Outgoing {
         Outgoing(Box::new(message))
+    }
+
+    /// Returns the size of the encoded message.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.bytes()
     }
 }
 

@@ -48,6 +48,7 @@ pub struct Limits {
     /// The compression encodings that the server mirrors: if a request is compressed with one of them, the
     /// response is compressed with the same encoding.
     mirrored: EnabledCompressionEncodings,
+    compressed_unary_bytes_max: Option<usize>,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,
 }
@@ -116,6 +117,13 @@ impl<K, T> Server<K, T> {
     pub fn mirror_compression(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.accepted.enable(encoding);
         self.limits.mirrored.enable(encoding);
+        self
+    }
+
+    /// Leaves larger unary responses uncompressed, for a layer that compresses them without blocking the runtime.
+    #[must_use]
+    pub fn compress_unary_up_to(mut self, bytes: usize) -> Self {
+        self.limits.compressed_unary_bytes_max = Some(bytes);
         self
     }
 
@@ -201,7 +209,19 @@ impl ServerStreamingService<Bytes> for Call<OutgoingStream> {
     }
 }
 
-fn serve_unary(limits: Limits, call: Call<Outgoing>, request: http::Request<Body>) -> HttpResponseFuture {
+fn serve_unary(limits: Limits, mut call: Call<Outgoing>, request: http::Request<Body>) -> HttpResponseFuture {
+    if let Some(bytes_max) = limits.compressed_unary_bytes_max.filter(|_| !limits.sent.is_empty()) {
+        call = Call(Box::new(move |request| {
+            let responding = (call.0)(request);
+            Box::pin(async move {
+                let mut response = responding.await?;
+                if response.get_ref().bytes() > bytes_max {
+                    response.disable_compression();
+                }
+                Ok(response)
+            })
+        }));
+    }
     Box::pin(async move { Ok(typed(limits, BytesCodec).unary(call, request).await) })
 }
 

@@ -3,6 +3,7 @@
 //! The encoder keeps a buffer the size of the largest message for the lifetime of the stream. A client that
 //! lists many nodes once and then waits for events would pin that memory for days. So each large message is
 //! encoded here, into a buffer that is freed once it is sent, and is compressed outside the worker threads.
+//! So is a large unary response, which tonic encodes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use futures_util::{Stream, StreamExt};
 use http_body::Frame;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
+use quorate_coordination::client_memory::Backlog;
+pub use quorate_coordination::client_memory::LARGE_MESSAGE_BYTES;
 use quorate_core::access::teams::Payer;
 use quorate_runtime::threads::long_work;
 use tonic::body::Body;
@@ -47,7 +49,7 @@ enum Large {
 }
 
 /// A slot that passes one large message from a message stream to its HTTP body, bypassing tonic's codec.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct BypassSlot {
     message: Arc<Mutex<Option<Large>>>,
     /// Tracks the memory of responses that have not been sent yet. Each large message is counted in it until
@@ -116,8 +118,8 @@ pub(super) fn framed(message: &impl Message) -> Bytes {
 }
 
 /// Wraps the body of a response built by [`streaming`], so that it also sends the large messages that bypass
-/// tonic's encoder. Other responses are returned unchanged. Every gRPC response must pass through this
-/// function.
+/// tonic's encoder, and that of a compressed response, so that it compresses a large unary message. Every gRPC
+/// response must pass through this function.
 ///
 /// `backlog` tracks each client's unsent bytes. While a message is being compressed, its size is added to the
 /// count for `client`.
@@ -126,8 +128,13 @@ pub(super) fn enable_bypass(
     backlog: &Backlog,
     client: Option<Payer>,
 ) -> http::Response<Body> {
-    let Some(slot) = response.extensions().get::<BypassSlot>().cloned() else { return response };
-    let (compression, client) = (Compression::of(response.headers()), backlog.for_client(client));
+    let compression = Compression::of(response.headers());
+    let slot = match response.extensions().get::<BypassSlot>() {
+        Some(slot) => slot.clone(),
+        None if compression.is_some() => BypassSlot::default(),
+        None => return response,
+    };
+    let client = backlog.for_client(client);
     response.map(|small| Body::new(InterleavedBody { small, slot, compression, client, large: None }))
 }
 
@@ -168,6 +175,13 @@ impl Large {
     }
 }
 
+/// Returns whether an HTTP frame is exactly one large message that tonic has left uncompressed.
+fn is_large_and_uncompressed(frame: &[u8]) -> bool {
+    frame.split_first_chunk::<PREFIX_BYTES>().is_some_and(|(head, message)| {
+        message.len() > LARGE_MESSAGE_BYTES && *head == prefix(false, message.len())
+    })
+}
+
 /// A response body that interleaves the small messages from tonic's encoder with the large ones, in order.
 struct InterleavedBody {
     small: Body,
@@ -197,7 +211,11 @@ impl http_body::Body for InterleavedBody {
             // small messages only while the slot is empty.
             let is_empty = self.slot.message.lock().is_none();
             if is_empty && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context) {
-                return Poll::Ready(small);
+                let data = small.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+                match data.filter(|data| self.compression.is_some() && is_large_and_uncompressed(data)) {
+                    Some(framed) => *self.slot.message.lock() = Some(Large::Framed(framed.clone())),
+                    None => return Poll::Ready(small),
+                }
             }
             let Some(large) = self.slot.message.lock().take() else { return Poll::Pending };
             self.large = Some(large.into_frames(self.compression, &self.client, &self.slot.backlog));
@@ -205,6 +223,32 @@ impl http_body::Body for InterleavedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.small.is_end_stream()
+        self.large.is_none() && self.small.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use http_body_util::{BodyExt, Full};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_unary_message_is_compressed_only_if_the_response_says_so() {
+        let message = framed(&vec![b'a'; LARGE_MESSAGE_BYTES]);
+        let send = async |encoding| {
+            let body = Body::new(Full::new(message.clone()));
+            let response = http::Response::builder().header("grpc-encoding", encoding).body(body).unwrap();
+            enable_bypass(response, &Backlog::new(1 << 20), None).collect().await.unwrap().to_bytes()
+        };
+        assert_eq!(send("identity").await, message);
+        let sent = send("gzip").await;
+        let (head, compressed) = sent.split_at(PREFIX_BYTES);
+        assert_eq!(head, prefix(true, compressed.len()));
+        let mut plain = Vec::new();
+        Compression::Gzip.decompressor(compressed).unwrap().read_to_end(&mut plain).unwrap();
+        assert_eq!(plain, message[PREFIX_BYTES..]);
     }
 }

@@ -266,5 +266,6 @@ macro_rules! limited {
             .max_decoding_message_size($crate::MESSAGE_BYTES_MAX)
             .mirror_compression(tonic::codec::CompressionEncoding::Gzip)
             .mirror_compression(tonic::codec::CompressionEncoding::Zstd)
+            .compress_unary_up_to($crate::large_responses::LARGE_MESSAGE_BYTES)
     }};
 }
