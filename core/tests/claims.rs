@@ -122,6 +122,20 @@ fn a_late_copy_of_a_claims_write_does_not_undo_its_release() {
 }
 
 #[test]
+fn a_plain_session_can_claim_since_version_9_and_takes_one_place() {
+    let mut cluster = Cluster::new();
+    let session = cluster.attach(Operation::OpenSession { timeout_ms: 4000, member: MEMBER });
+    assert_eq!(cluster.claim(session, 6, create("/a")), Err(ErrorKind::BadArguments));
+    let upgrade = Operation::Upgrade { cluster_version: 9, release: "test".into(), cluster: 1 };
+    cluster.apply_as(Identity::superuser(), Origin::Internal, upgrade);
+    assert_eq!(cluster.claim(session, 7, create("/a")), Ok(()));
+    assert_eq!(cluster.places_taken(), 1);
+    assert_eq!(cluster.claim(session, 9, delete("/a")), Ok(()));
+    assert_eq!(cluster.claim(session, 7, create("/a")), Err(ErrorKind::RuntimeInconsistency));
+    assert_eq!(cluster.places_taken(), 0);
+}
+
+#[test]
 fn a_new_connection_fences_the_old_member_and_counts_its_own_tickets() {
     let mut cluster = Cluster::new();
     let old = cluster.open();

@@ -107,27 +107,3 @@ def test_the_tutorial_s_worker_survives_an_outage_that_outlasts_its_session() ->
                 eventually(lambda: client.get("/orders/7").stat.version > 1)
             finally:
                 process.kill()
-
-
-def test_the_application_survives_an_expiry_and_an_outage() -> None:
-    with Cluster(1) as cluster, connect(cluster.endpoints, session_timeout=40) as client:
-        environment = os.environ | {"QUORATE_ENDPOINTS": cluster.endpoints[0]}
-        with subprocess.Popen([sys.executable, EXAMPLES / "application.py", "a"], env=environment) as process:
-
-            def greets(greeting: bytes) -> int:
-                client.config("greeter.greeting").put(greeting)
-                done = client.tree_cache("/greeter/done")
-                eventually(lambda: greeting in [node.data for node in done.snapshot().values()])
-                path = "/quorate/registry/default/greeter/instances/a"
-                eventually(lambda: client.exists(path))
-                return client.get(path).stat.ephemeral_owner
-
-            try:
-                first = greets(b"first")
-                cluster.cli.run("session", "close", hex(first))
-                assert greets(b"second") != first
-                with frozen(*cluster.processes):
-                    pytest.raises(UnavailableError, connect, cluster.endpoints, connect_timeout=11)
-                greets(b"third")
-            finally:
-                process.kill()

@@ -79,20 +79,19 @@ def test_a_holder_whose_member_is_frozen_learns_first(cluster: Cluster, name: st
         pytest.raises(LockLostError, lock.release)
 
 
-def test_an_outage_loses_locks_and_watches_but_not_services(cluster: Cluster, name: str) -> None:
+def test_an_outage_loses_locks_but_not_watches_or_services(cluster: Cluster, name: str) -> None:
     with quorate.connect(session_timeout=4, chroot=f"/{name}") as client:
         registration, service = client.register(name, "a", "127.0.0.1", 1), client.follow(name)
         lock, watch, cache = client.lock("/l"), client.watch("/w"), client.tree_cache("/")
         with frozen(*cluster.processes):
             assert lock.wait_lost(TIMEOUT)
             pytest.raises(LockLostError, lock.release)
-            for iterator in (watch, watch, cache):
-                pytest.raises(quorate.SessionExpiredError, list, iterator)
-            pytest.raises(quorate.SessionExpiredError, cache.get, "/")
-            assert service.stale and service.locate("key") and not service.may_own("a", "key")
+            eventually(lambda: cache.stale and service.stale)
+            assert service.locate("key") and not service.may_own("a", "key")
         eventually(lambda: registration.state == "registered" and service.may_own("a", "key"))
-        pytest.raises(quorate.SessionExpiredError, client.get, "/")
-        client.ensure_session()
+        client.create("/w")
+        assert watch.next(timeout=TIMEOUT).path == "/w"
+        eventually(lambda: cache.get("/w"))
         with client.lock("/l", timeout=TIMEOUT) as again:
             assert again.token > lock.token
 

@@ -209,6 +209,11 @@ impl ClusterVersion {
         self.0 >= 7
     }
 
+    /// Returns whether any session can make claims, by which it becomes a session with claims. Since version 9.
+    pub fn lets_any_session_claim(self) -> bool {
+        self.0 >= 9
+    }
+
     /// Returns whether a lock-delay lasts as long as its node, whatever the cluster's clock says. Since version 9.
     pub(crate) fn times_lock_delays_by_their_nodes(self) -> bool {
         self.0 >= 9

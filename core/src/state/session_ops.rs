@@ -102,10 +102,16 @@ impl State {
         ticket: u64,
     ) -> Result<Executed, CommandOutcome> {
         let session = self.attached_session(id, epoch).map_err(CommandOutcome::Stale)?;
-        let Some(last_ticket) = session.last_claim_ticket else {
-            return Err(CommandOutcome::Stale(Error::bad_arguments(
-                "the session was opened without with_claims",
-            )));
+        let last_ticket = match session.last_claim_ticket {
+            Some(last_ticket) => last_ticket,
+            None if self.cluster_version().lets_any_session_claim() => {
+                self.allow_claims(id);
+                0
+            }
+            None => {
+                let error = Error::bad_arguments("the session was opened without with_claims");
+                return Err(CommandOutcome::Stale(error));
+            }
         };
         // The member has applied every earlier copy. If it still waits for this write, no copy has taken effect.
         if ticket <= last_ticket {
@@ -114,6 +120,17 @@ impl State {
         }
         self.edit_session(id, |session, _| session.last_claim_ticket = Some(ticket));
         Ok(self.execute(header, command))
+    }
+
+    /// Makes a plain session one with claims, which has a place in its team's budget only while it has a node.
+    fn allow_claims(&mut self, id: SessionId) {
+        let without_nodes = self.sessions.get(&id).filter(|session| session.ephemerals.is_empty());
+        if let Some(usage) =
+            without_nodes.and_then(Session::counted_team).and_then(|team| self.ledger.get_mut(team))
+        {
+            usage.sessions -= 1;
+        }
+        self.edit_session(id, |session, _| session.last_claim_ticket = Some(0));
     }
 
     fn attached_session(&self, id: SessionId, epoch: AttachEpoch) -> Result<&Session, Error> {

@@ -254,8 +254,8 @@ type Connect struct {
 	WholeValues bool `protobuf:"varint,6,opt,name=whole_values,json=wholeValues,proto3" json:"whole_values,omitempty"`
 	// Names the client to operators, in at most 256 bytes. The libraries send `program@host:pid` by default.
 	Label string `protobuf:"bytes,7,opt,name=label,proto3" json:"label,omitempty"`
-	// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. It may
-	// make claims, in a session that otherwise behaves as one without `with_claims`, which implies this field.
+	// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. Its
+	// session becomes one with claims only when it makes its first. `with_claims` implies this field.
 	OwnFailover   bool `protobuf:"varint,8,opt,name=own_failover,json=ownFailover,proto3" json:"own_failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -7831,8 +7831,8 @@ pub struct Connect {
     /// Names the client to operators, in at most 256 bytes. The libraries send `program@host:pid` by default.
     #[prost(string, tag = "7")]
     pub label: ::prost::alloc::string::String,
-    /// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. It may
-    /// make claims, in a session that otherwise behaves as one without `with_claims`, which implies this field.
+    /// The client changes members by itself, so the member sends no GOAWAY on this connection while it is stale. Its
+    /// session becomes one with claims only when it makes its first. `with_claims` implies this field.
     #[prost(bool, tag = "8")]
     pub own_failover: bool,
 }

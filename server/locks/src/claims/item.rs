@@ -98,6 +98,11 @@ impl<E: Extension> Keeper<E> {
         self.caller().check_lock_path(path)?;
         let stream = self.stream.clone();
         let coordinator = stream.locks.coordinator();
+        // One rule for all libraries, although only the sessions of Rust and Python need this version.
+        if !coordinator.view().cluster_version().lets_any_session_claim() {
+            let detail = "work queues need cluster version 9; run `quorate cluster upgrade`";
+            return Err(Error::new(ErrorKind::Unimplemented, detail));
+        }
         let queue = stream.locks.0.work_queues.get_or_create(path.into(), WorkQueue::default);
         let mut place: Option<Place> = None;
         let mut is_current = false;
