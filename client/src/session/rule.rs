@@ -151,7 +151,8 @@ impl Rule {
             true => (self.timeout / 4, PROBE_TIMEOUT / 2),
             // The probe may have reached the same silent member again.
             false if self.has_one_address => (self.timeout / 2, Duration::ZERO),
-            false => (self.timeout, Duration::ZERO),
+            // All other members get their probe within one timeout, however many of them are silent.
+            false => (self.timeout / (self.members() as u32 - 2).max(1), Duration::ZERO),
         };
         self.paused_until = now + pause;
         Some(Due { member, wait })

@@ -124,8 +124,9 @@ func (f *failover) takeProbe(now time.Time) (member int, mayWait, isDue bool) {
 	// The probe may have reached the same silent member again.
 	case f.hasOneAddress:
 		f.pausedUntil = now.Add(f.timeout / 2)
+	// All other members get their probe within one timeout, however many of them are silent.
 	default:
-		f.pausedUntil = now.Add(f.timeout)
+		f.pausedUntil = now.Add(f.timeout / time.Duration(max(len(f.members)-2, 1)))
 	}
 	return member, mayWait, true
 }
