@@ -87,6 +87,17 @@ impl Tls {
     }
 }
 
+/// Makes X25519 the first key exchange of the process's TLS clients, unless a rustls provider is installed already.
+///
+/// rustls starts with P-384, which a member answers with a request for another key, at the cost of a round trip.
+#[cfg(feature = "tls")]
+deprecated,
+pub fn prefer_fast_key_exchange() {
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    let _ = provider.install_default();
+}
+
 /// Returns a readable explanation if `error` was caused by a TLS failure or a TLS/plaintext mismatch,
 /// otherwise `None`.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {

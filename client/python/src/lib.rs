@@ -47,4 +47,10 @@ mod _native {
     use crate::stream::Stream;
     #[pymodule_export]
     use crate::testing::{Cluster, start_cluster};
+
+    #[pymodule_init]
+    fn init(_module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        quorate::tls::prefer_fast_key_exchange();
+        Ok(())
+    }
 }

@@ -2,6 +2,7 @@
 
 import socket
 import ssl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,19 @@ def test_p384_is_only_for_clients_that_offer_nothing_faster(work: Path) -> None:
         for offered, chosen in ("X25519:P-384", "X25519"), ("P-384:P-256", "prime256v1"), ("P-384", "secp384r1"):
             output = attempt("openssl", "s_client", "-connect", member.endpoints[0], "-groups", offered).stdout
             assert chosen in next(line for line in output.splitlines() if "Temp Key" in line)
+
+
+def test_the_first_key_of_the_command_line_suits_a_member(work: Path) -> None:
+    run(QUORATE, "tls", "create-ca", "--dir", work)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(TIMEOUT)
+        endpoint = f"127.0.0.1:{server.getsockname()[1]}"
+        command = [QUORATE, "--endpoints", endpoint, "--tls-ca", work / "ca.pem", "ls", "/"]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process, server.accept()[0] as connection:
+            hello = connection.recv(4096)
+            process.kill()
+    # The extension key_share with one key: of the group X25519, in 32 bytes (RFC 8446, section 4.2.8).
+    assert bytes.fromhex("0033 0026 0024 001d 0020") in hello
 
 
 @pytest.mark.parametrize(("client_auth", "resumes"), [("none", True), ("want", False)])
