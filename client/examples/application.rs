@@ -9,6 +9,8 @@ use quorate::recipes::{Election, Queue};
 use quorate::registry::Instance;
 use quorate::{Client, Result, Zxid};
 
+const ATTEMPTS_MAX: u32 = 10;
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let name = std::env::args().nth(1).unwrap_or("worker-1".into());
@@ -37,6 +39,12 @@ async fn work(client: &Client, jobs: &Queue) -> Result<()> {
     let setting = client.config("greeter.greeting")?;
     loop {
         let job = jobs.receive().await?;
+        if job.attempt() > ATTEMPTS_MAX {
+            // A job that always fails would block the queue. If this write fails too, the job returns again.
+            let failed = format!("/greeter/failed-{}", job.token());
+            let _ = client.transaction().create(&failed, job.data().clone()).ack(&job).await;
+            continue;
+        }
         let result = format!("/greeter/done/{}", String::from_utf8_lossy(job.data()));
         let done = async {
             let greeting = setting.get().await?.map_or("hello".into(), |revision| revision.data);

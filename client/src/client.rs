@@ -43,7 +43,8 @@ use crate::watch::WatchCall;
 /// When a session expires, the client opens the next one, in which its reads, watches, caches and followers continue.
 /// Calls fail with [`Error::SessionExpired`] only if no session opens within the connect timeout, or if the program may
 /// not know what it has lost:
-/// - writes fail while the program holds the guard of a lost lock, leadership or membership;
+/// - writes fail while the program holds the guard of a lost lock, leadership or membership, or a lost shard's lease
+///   whose event it has not read;
 /// - everything fails if the session had an ephemeral node from [`Client::create`], until [`Client::ensure_session`], or
 ///   while the program holds a lost [`Registration`](crate::registry::Registration).
 ///
@@ -446,6 +447,22 @@ impl Client {
         match self.handle.ensure_open(&client.session).await {
             Err(Error::Connect(_)) => Err(Error::SessionExpired),
             opened => opened.and_then(|()| client.session.ended.get().cloned().map_or(Ok(client), Err)),
+        }
+    }
+
+    /// Waits until writes go to a session that has not ended. Holders of lost guards get a session timeout to drop them.
+    pub(crate) async fn writable(&self) -> Result<()> {
+        let give_up = tokio::time::Instant::now() + self.session_timeout();
+        loop {
+            let session = self.chosen(Access::Write).into_owned();
+            let released = session.released.notified();
+            let Some(error) = session.ended.get() else { return Ok(()) };
+            if self.is_pinned || Arc::ptr_eq(&session, &self.handle.shared.sessions.latest()) {
+                return Err(error.clone());
+            }
+            if session.retains(Access::Write) {
+                tokio::time::timeout_at(give_up, released).await.map_err(|_| error.clone())?;
+            }
         }
     }
 

@@ -11,6 +11,8 @@ import sys
 import quorate
 from quorate import aio
 
+ATTEMPTS_MAX = 10
+
 
 async def schedule(jobs: aio.Queue, leadership: aio.Leadership) -> None:
     for number in itertools.count():
@@ -23,6 +25,10 @@ async def work(client: aio.Client, jobs: aio.Queue) -> None:
     while True:
         async with jobs.receive() as job:
             try:
+                if job.attempt > ATTEMPTS_MAX:
+                    # A job that always fails would block the queue.
+                    await client.transaction().create(f"/greeter/failed-{job.token}", job.data).ack(job).commit()
+                    continue
                 revision = await setting.get()
                 greeting = revision.data if revision else b"hello"
                 await client.transaction().create(f"/greeter/done/{job.data.decode()}", greeting).ack(job).commit()

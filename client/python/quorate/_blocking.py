@@ -238,14 +238,21 @@ class Client(_base.Client, _Closing):
     def lead(self, path: str, job: Callable[[Leadership], T], value: bytes = b"") -> T:
         """Call `job` once this client leads, and return its result. After a loss, campaign again and call it again.
 
-        A thread cannot be cancelled, so the job must return or raise when the leadership's `wait_lost` or `check` says so.
+        A thread cannot be cancelled, so the job must end when the leadership's `wait_lost` or `check` says so.
         """
         has_led = False
         while True:
             leadership = Leadership(self._native.keep_campaigning(path, value, has_led).wait())
             has_led = True
-            with suppress(LockLostError), leadership:
-                return job(leadership)
+            with suppress(LockLostError):
+                with leadership:
+                    try:
+                        return job(leadership)
+                    except LockLostError as error:
+                        failure = error
+                # The release has succeeded, so the job has lost another lock.
+                break
+        raise failure
 
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""

@@ -297,7 +297,8 @@ class Client(_base.Client, _Closing):
                         # The job must have stopped before the block releases the leadership.
                         await asyncio.wait([work, loss])
                     leadership.check()
-                    return work.result()
+                break
+        return work.result()
 
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""

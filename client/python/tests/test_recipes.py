@@ -8,6 +8,7 @@ from scripts import cli
 
 import quorate
 from quorate import Client, WaitTimeoutError, aio
+from support.cluster import Cluster
 from support.polling import TIMEOUT
 
 
@@ -109,3 +110,29 @@ def test_a_write_quota_lets_a_session_delete_only_its_own_ephemeral_nodes(client
     for lock in locks:
         lock.release()
         assert not client.exists(lock.node)
+
+
+def test_a_leader_s_job_fails_if_it_loses_another_lock(client: Client) -> None:
+    def job(_: quorate.Leadership) -> None:
+        with client.lock("/other") as lock:
+            client.delete(lock.node)
+            assert lock.wait_lost(TIMEOUT)
+
+    pytest.raises(quorate.LockLostError, client.lead, "/leader", job)
+
+
+def test_a_waiting_consumer_gets_an_item_that_an_earlier_one_may_not_read(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        member = cluster.endpoints[0]
+        async with aio.connect(member) as other, aio.connect(member, auth="digest:ann:secret") as ann:
+            await other.ensure_path(f"/{name}")
+            waiting = []
+            for queue in other.queue(f"/{name}"), ann.queue(f"/{name}"):
+                waiting.append(asyncio.ensure_future(queue.receive()))
+                with pytest.raises(WaitTimeoutError):
+                    await queue.receive(0.1)
+            await ann.create(f"/{name}/item-", b"secret", sequential=True, acl=[quorate.Acl("auth", "", "cdrwa")])
+            assert (await waiting[1]).data == b"secret"
+            waiting[0].cancel()
+
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))

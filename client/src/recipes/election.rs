@@ -128,17 +128,17 @@ impl Election {
     /// denial or a full budget.
     ///
     /// # Errors
-    /// Fails if the client was closed, or the cluster rejects the candidacy.
+    /// Fails if the client was closed, or the cluster rejects the candidacy. Also fails if the client's
+    /// [writes fail](Client) for a session timeout, because the program still holds something that it has lost.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy.
     pub async fn keep_campaigning(&self, value: impl Into<Bytes>, has_led: bool) -> Result<Leadership> {
         let (value, mut retries) = (value.into(), Retries::new("cannot campaign", &self.path));
         loop {
-            let campaign = async {
-                Election::new(&self.client.ensure_session().await?, &self.path).campaign(value.clone()).await
-            };
-            match campaign.await {
+            // A leader that cannot write would only keep others from leading.
+            self.client.writable().await?;
+            match self.campaign(value.clone()).await {
                 Ok(leadership) => return Ok(leadership),
                 Err(error) => retries.wait_after(error, has_led).await?,
             }

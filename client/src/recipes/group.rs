@@ -11,6 +11,7 @@ use super::resumable::Resumable;
 use super::{MonitoredGuard, TreeCache};
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
+use crate::session::Access;
 
 /// A group at a path.
 ///
@@ -81,7 +82,8 @@ impl Group {
         children.into_iter().map(member).collect()
     }
 
-    /// Returns an observer that reports changes of the members and their data.
+    /// Returns an observer that reports changes of the members and their data. It ends with the session if the client
+    /// holds a guard, such as a membership.
     ///
     /// # Errors
     /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
@@ -91,7 +93,12 @@ impl Group {
     pub async fn observe(&self) -> Result<GroupObserver> {
         // A cache would omit the members that this client may not read, instead of reporting the denial.
         self.members().await?;
-        Ok(GroupObserver { group: self.clone(), loading: Resumable::default(), cache: None, last: None })
+        let mut group = self.clone();
+        // A member that waits for changes must not go on as if it were still in the group.
+        if self.client.chosen(Access::Write).retains(Access::Write) {
+            group.client = self.client.pinned();
+        }
+        Ok(GroupObserver { group, loading: Resumable::default(), cache: None, last: None })
     }
 }
 

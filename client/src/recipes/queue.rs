@@ -85,17 +85,18 @@ impl Queue {
     /// delivery is acknowledged.
     ///
     /// # Errors
-    /// `NoAuth` if the client may not read the queue, or create a child of its items. Also fails if the
-    /// [client does not continue](Client) after an expiry.
+    /// `NoAuth` if the client may not read the queue, or create a child of its items. Also fails if the client's
+    /// [writes fail](Client) for a session timeout after an expiry.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no item is lost.
     pub async fn receive(&self) -> Result<Delivery> {
         let mut retries = Retries::new("cannot receive an item", &self.path);
         loop {
+            // A consumer that cannot acknowledge would receive the same item again and again.
+            self.client.writable().await?;
             match async { Delivery::claim(self.client.attached().await?, &self.path, true).await }.await {
                 Ok(Some(delivery)) => return Ok(delivery),
-                Err(error) if !self.client.has_session() => return Err(error),
                 // The item was deleted before it could be read.
                 Err(error) if error.kind() == ErrorKind::NoNode => {}
                 Err(error) => retries.wait_after(error, false).await?,
@@ -106,6 +107,7 @@ impl Queue {
 
     /// Like [`Queue::receive`], but returns `None` if no item is free, and fails in an outage.
     pub async fn try_receive(&self) -> Result<Option<Delivery>> {
+        self.client.writable().await?;
         Delivery::claim(self.client.attached().await?, &self.path, false).await
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::session::{Access, Session, SessionState};
+use crate::session::{Access, Hold, Holding, Session, SessionState};
 
 /// Tracks a session without keeping it open.
 #[derive(Clone, Debug)]
@@ -26,6 +26,11 @@ impl Liveness {
     /// Returns whether the session can be relied on. Reads the clock, and so is right immediately after a pause.
     pub(super) fn is_live(&self) -> bool {
         self.session.loss().is_none()
+    }
+
+    /// Makes the client's writes fail if the session ends before the result is released.
+    pub(super) fn hold(&self) -> Hold {
+        self.session.hold(Holding::Guard)
     }
 
     /// Returns how long the session stays live without another heartbeat.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use quorate_core::id::SessionId;
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::{Lease, ReleaseRequest};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Notify, broadcast, watch};
 
 use super::SessionState;
 use super::events::Publisher;
@@ -46,6 +46,8 @@ pub(crate) struct Session {
     pub(crate) instances: watch::Sender<()>,
     guards: AtomicUsize,
     plain_nodes: AtomicUsize,
+    /// Notified when a [`Hold`] ends.
+    pub(crate) released: Notify,
 }
 
 /// What a call does.
@@ -58,7 +60,7 @@ pub(crate) enum Access {
 /// Something that the application holds, and that ends with its session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Holding {
-    /// A lock, a leadership or a membership.
+    /// A lock, a leadership, a membership or the lease on a shard.
     Guard,
     /// An ephemeral node that cannot report its loss.
     PlainNode,
@@ -99,6 +101,7 @@ impl Session {
             instances: watch::Sender::default(),
             guards: 0.into(),
             plain_nodes: 0.into(),
+            released: Notify::new(),
         };
         (Arc::new(session), publisher)
     }
@@ -163,6 +166,7 @@ impl Hold {
     pub(crate) fn release(&self) {
         if let Some(session) = locked(&self.0).take() {
             session.count(self.1).fetch_sub(1, SeqCst);
+            session.released.notify_waiters();
         }
     }
 }

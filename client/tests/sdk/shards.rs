@@ -185,6 +185,24 @@ async fn a_paused_or_unheard_instance_loses_its_lease_and_joins_again() {
 }
 
 #[tokio::test]
+async fn writes_fail_until_the_application_knows_of_a_lost_lease() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let a = Process::start(&fake, "a", 1).await;
+    for reads_event in [true, false] {
+        let (mut lease, session) = (Some(a.expect(ShardEvent::Acquired).await), a.client.pinned());
+        fake.member.expire(session.session_id());
+        session.ended().await;
+        assert_eq!(a.client.set("/", "").await, Err(quorate::Error::SessionExpired));
+        match reads_event {
+            true => drop(a.expect(ShardEvent::Lost).await),
+            false => drop(lease.take()),
+        }
+        a.client.set("/", "").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_lease_ends_when_its_lock_is_deleted_and_before_its_client_closes() -> quorate::Result<()> {
     let fake = Fake::start().await;
     let a = Process::start(&fake, "a", 1).await;

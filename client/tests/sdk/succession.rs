@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate::recipes::{Election, Lock, TreeCache};
+use quorate::recipes::{Election, Group, Lock, TreeCache};
 use quorate::registry::Instance;
 use quorate::{Client, CreateMode, Error, ErrorKind, SessionState, WatchEvent};
 use tokio::sync::mpsc;
@@ -122,6 +122,39 @@ async fn a_leader_s_job_is_dropped_at_a_loss_and_starts_again() {
     finish.send(failure.clone()).unwrap();
     assert_eq!(leading.await.unwrap(), failure);
     assert_eq!(Election::new(&client, "/leader").leader().await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_candidate_waits_a_while_for_a_lost_guard_to_be_dropped() {
+    let fake = Fake::start_on_simulated_time().await;
+    let client = fake.client().await;
+    let guard = Lock::new(&client, "/lock").acquire().await.unwrap();
+    expire(&fake, &client).await;
+    let election = Election::new(&client, "/leader");
+    let lead = || election.lead("a", |_| client.set("/", "").into_future());
+    assert_eq!(lead().await, Err(Error::SessionExpired));
+    assert_eq!(client.exists("/leader").await, Ok(None), "it has not campaigned");
+    let stop = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(guard);
+    };
+    tokio::join!(lead(), stop).0.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_member_s_watch_of_its_group_ends_with_the_session() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let group = Group::new(&client, "/workers");
+    let mut before = group.observe().await.unwrap();
+    let _membership = group.join("a").await.unwrap();
+    let mut within = group.observe().await.unwrap();
+    assert_eq!(within.changed().await.unwrap().len(), 1);
+    assert_eq!(before.changed().await.unwrap().len(), 1);
+    expire(&fake, &client).await;
+    while within.changed().await.is_ok_and(|members| members.len() == 1) {}
+    assert_eq!(within.changed().await, Err(Error::SessionExpired));
+    while !before.changed().await.unwrap().is_empty() {}
 }
 
 #[tokio::test]

@@ -46,7 +46,14 @@ impl Place {
         self.line.0.lock().first_key_value().is_some_and(|(first, _)| *first == self.key)
     }
 
-    /// Returns once the waiter has become the first, or was woken as such. Cancel safe.
+    /// Wakes the waiter after this one.
+    pub(crate) fn wake_next(&self) {
+        if let Some((_, next)) = self.line.0.lock().range(self.key..).nth(1) {
+            next.notify_one();
+        }
+    }
+
+    /// Returns once the waiter has become the first, or was woken. Cancel safe.
     pub(crate) async fn woken(&self) {
         self.woken.notified().await;
     }

@@ -31,6 +31,7 @@ def test_it_survives_an_expiry_and_an_outage(stack, language, monkeypatch):
         eventually(lambda: greeting in cli.attempt("ls", "--data", "/greeter/done").stdout, interval=0.25)
         eventually(lambda: "passing" in cli.attempt("service", "show", "greeter").stdout)
 
+    cli.run("create", "--sequential", "--parents", "/greeter/jobs/item-", "always/fails")
     check("first")
     with frozen(process):
         eventually(lambda: workload.sessions(cluster), [], interval=1)

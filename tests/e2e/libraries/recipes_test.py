@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,7 @@ class Contenders:
         self.start = lambda language: stack.enter_context(Driver(language, cluster.endpoints, ttl=TTL))
         self.current = {language: self.start(language) for language in DRIVERS}
         self.all = list(self.current.values())
+        self.killed = []
         self.stopped = threading.Event()
         self.read_tokens = set()
         self.numbers = itertools.count()
@@ -36,7 +38,7 @@ class Contenders:
             try:
                 self.take(driver, path)
             except (CommandError, BrokenPipeError):
-                if driver.process.poll() is None:
+                if driver not in self.killed:
                     raise
                 eventually(lambda driver=driver: self.current[language] is not driver)
 
@@ -45,8 +47,13 @@ class Contenders:
         mode = [PERMITS] if path == "/semaphore" else random.choice([[], ["read"]])
         if path == "/jobs":
             item = next(self.numbers)
-            driver("put", path, item)
-            self.items.add(item)
+            try:
+                driver("put", path, item)
+                self.items.add(item)
+            except CommandError as error:
+                if not re.search("OUTCOME_UNKNOWN|SESSION_EXPIRED", str(error)):
+                    raise
+                return
             driver("receive", path, "/done")
         else:
             driver("lock", path, *mode)
@@ -54,7 +61,7 @@ class Contenders:
         def turn():
             return [each for each in driver.holdings[before:] if each.name.startswith(path)]
 
-        eventually(lambda: turn() or driver.process.poll() is not None, interval=0.02)
+        eventually(lambda: turn() or driver in self.killed, interval=0.02)
         if mode == ["read"]:
             self.read_tokens.update(each.token for each in turn() if each.name == "/lock")
         time.sleep(0.15)
@@ -62,6 +69,7 @@ class Contenders:
 
     def replace(self, language):
         old = self.current[language]
+        self.killed.append(old)
         old.process.kill()
         old.process.wait()
         killed_at = time.time()

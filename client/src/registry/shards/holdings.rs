@@ -61,14 +61,21 @@ impl State {
         let mut events = std::iter::from_fn(|| self.events.pop_front());
         let event = events.find(|event| event.lease().is_seen() || event.lease().is_held())?;
         let now = Instant::now();
-        self.in_progress.push(event.lease().hand_out());
+        self.in_progress.push(event.lease().clone());
         self.last_read = Some(now);
         if let ShardEvent::Revoked(lease) = &event
             && self.leases.get(&lease.shard()).map(Lease::token) == Some(lease.token())
         {
             self.revocations_read.insert(lease.shard(), now);
         }
-        Some(event)
+        Some(match event {
+            ShardEvent::Acquired(lease) => ShardEvent::Acquired(lease.hand_out()),
+            ShardEvent::Revoked(lease) => ShardEvent::Revoked(lease.hand_out()),
+            ShardEvent::Lost(lease) => {
+                lease.allow_writes();
+                ShardEvent::Lost(lease)
+            }
+        })
     }
 }
 

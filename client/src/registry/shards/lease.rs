@@ -2,19 +2,28 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Guard, MultiOperation};
 use tokio::sync::{Notify, watch};
 
 use crate::registry::Liveness;
+use crate::session::Hold;
+use crate::sync::locked;
 use crate::transaction::Transaction;
 
 /// The exclusive right to a shard. A lease that has ended is never held again. Clones share their state, and
 /// dropping them releases nothing.
+///
+/// If the session expires, the client's writes fail until the application has read the event `Lost`, or has released or
+/// dropped the lease.
 #[derive(Clone)]
-pub struct Lease(Arc<Inner>);
+pub struct Lease {
+    inner: Arc<Inner>,
+    /// Only the application's clones have this.
+    _hold: Option<Arc<Hold>>,
+}
 
 struct Inner {
     shard: u32,
@@ -26,6 +35,7 @@ struct Inner {
     is_confirmed: AtomicBool,
     /// Whether the application has received the lease, from an event or a lookup.
     is_seen: AtomicBool,
+    hold: Mutex<Weak<Hold>>,
     /// Wakes the driver.
     changed: Arc<Notify>,
     /// Closed when the queue node no longer exists.
@@ -48,7 +58,7 @@ impl Lease {
         changed: Arc<Notify>,
         node_exists: watch::Receiver<()>,
     ) -> Lease {
-        Lease(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             shard,
             token,
             path,
@@ -57,24 +67,26 @@ impl Lease {
             is_revoked: false.into(),
             is_confirmed: false.into(),
             is_seen: false.into(),
+            hold: Mutex::default(),
             changed,
             node_exists,
-        }))
+        });
+        Lease { inner, _hold: None }
     }
 
     /// Returns the shard's number.
     pub fn shard(&self) -> u32 {
-        self.0.shard
+        self.inner.shard
     }
 
     /// Returns the fencing token, which is greater than that of every earlier lease on this shard.
     pub fn token(&self) -> Zxid {
-        self.0.token
+        self.inner.token
     }
 
     /// Returns the absolute path of the shard's lock, for [`Transaction::guard_lock`].
     pub fn path(&self) -> &str {
-        &self.0.path
+        &self.inner.path
     }
 
     /// Returns whether the lease is held, without a request. It reads the clock, and so is right immediately after
@@ -85,20 +97,21 @@ impl Lease {
 
     /// Returns whether the holder was asked to release the lease.
     pub fn is_revoked(&self) -> bool {
-        self.0.is_revoked.load(Ordering::Acquire)
+        self.inner.is_revoked.load(Ordering::Acquire)
     }
 
     /// Reports that the instance can serve the shard, and so is ready for another one. Reading the next event does
     /// the same, unless the instance uses [explicit confirmation](super::ShardOptions::with_explicit_confirmation).
     pub fn confirm(&self) {
-        if !self.0.is_confirmed.swap(true, Ordering::AcqRel) {
-            self.0.changed.notify_one();
+        if !self.inner.is_confirmed.swap(true, Ordering::AcqRel) {
+            self.inner.changed.notify_one();
         }
     }
 
     /// Ends the lease, and frees the shard in the background. If the shard need not move, the instance gets a new
-    /// lease on it. Has no effect on a lease that has ended.
+    /// lease on it. The shard of a lease that has ended is not affected.
     pub fn release(&self) {
+        self.allow_writes();
         if self.is_held() {
             self.finish(End::Released);
         }
@@ -110,38 +123,48 @@ impl Lease {
     /// This method is cancel safe.
     pub async fn released(&self) {
         // Nothing is ever sent, so this returns when the channel closes.
-        let _ = self.0.node_exists.clone().changed().await;
+        let _ = self.inner.node_exists.clone().changed().await;
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        self.0.is_confirmed.load(Ordering::Acquire)
+        self.inner.is_confirmed.load(Ordering::Acquire)
     }
 
     /// Returns a clone for the application.
     pub(super) fn hand_out(&self) -> Lease {
-        self.0.is_seen.store(true, Ordering::Release);
-        self.clone()
+        self.inner.is_seen.store(true, Ordering::Release);
+        let mut shared = locked(&self.inner.hold);
+        let hold = shared.upgrade().unwrap_or_else(|| Arc::new(self.inner.session.hold()));
+        *shared = Arc::downgrade(&hold);
+        Lease { inner: self.inner.clone(), _hold: Some(hold) }
+    }
+
+    /// Records that the application no longer relies on the lease.
+    pub(super) fn allow_writes(&self) {
+        if let Some(hold) = locked(&self.inner.hold).upgrade() {
+            hold.release();
+        }
     }
 
     pub(super) fn is_seen(&self) -> bool {
-        self.0.is_seen.load(Ordering::Acquire)
+        self.inner.is_seen.load(Ordering::Acquire)
     }
 
     pub(super) fn revoke(&self) {
-        self.0.is_revoked.store(true, Ordering::Release);
+        self.inner.is_revoked.store(true, Ordering::Release);
     }
 
     pub(super) fn finish(&self, end: End) {
-        if self.0.end.set(end).is_ok() {
-            self.0.changed.notify_one();
+        if self.inner.end.set(end).is_ok() {
+            self.inner.changed.notify_one();
         }
     }
 
     pub(super) fn end(&self) -> Option<End> {
-        if !self.0.session.is_live() || self.0.node_exists.has_changed().is_err() {
+        if !self.inner.session.is_live() || self.inner.node_exists.has_changed().is_err() {
             self.finish(End::Lost);
         }
-        self.0.end.get().copied()
+        self.inner.end.get().copied()
     }
 }
 

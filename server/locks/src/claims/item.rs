@@ -51,14 +51,15 @@ impl Drop for Choice {
 }
 
 impl WorkQueue {
-    /// Chooses the first free item after `skip` others, or else the last. Passes the deliveries before it to `on_taken`.
+    /// Chooses the first free item after `skip` others, or else the last. Passes the deliveries of the unavailable items
+    /// before it to `on_passed`, with whether the caller may read the item.
     fn choose(
         self: &Arc<Self>,
         state: &State,
         caller: &Caller,
         path: &str,
         skip: usize,
-        mut on_taken: impl FnMut(&str),
+        mut on_passed: impl FnMut(&str, bool),
     ) -> Result<Option<Choice>, Error> {
         let fields = ChildFields { with_stat: true, with_data: false };
         let mut chosen = self.chosen.lock();
@@ -70,10 +71,13 @@ impl WorkQueue {
             for child in children.into_iter().take_while(|child| child.name.starts_with(ITEM)) {
                 let delivery = join(&join(path, &child.name), DELIVERY);
                 match child.stat {
-                    Some(stat) if stat.num_children > 0 || chosen.contains(&delivery) => on_taken(&delivery),
+                    Some(stat) if stat.num_children > 0 || chosen.contains(&delivery) => {
+                        on_passed(&delivery, true)
+                    }
                     Some(stat) if stat.ephemeral_owner == SessionId(0) => free.push(delivery),
-                    // The caller may not read this node, or it can have no delivery.
-                    _ => {}
+                    // An ephemeral node can have no delivery.
+                    Some(_) => {}
+                    None => on_passed(&delivery, false),
                 }
                 after = Some(child.name);
             }
@@ -113,8 +117,15 @@ impl<E: Extension> Keeper<E> {
             let is_first = place.as_ref().is_some_and(Place::is_first);
             let mut signals = Vec::from_iter(is_first.then(|| coordinator.local().next_item(path)));
             // Subscribe while the state is locked, or an item could return unnoticed.
-            let on_taken = |delivery: &str| signals.extend(is_first.then(|| self.next_change(delivery)));
-            match coordinator.view().with_state(|state| queue.choose(state, &caller, path, skip, on_taken))? {
+            let mut has_unreadable = false;
+            let on_passed = |delivery: &str, is_readable: bool| {
+                has_unreadable |= !is_readable;
+                signals.extend(is_first.then(|| self.next_change(delivery)));
+            };
+            match coordinator
+                .view()
+                .with_state(|state| queue.choose(state, &caller, path, skip, on_passed))?
+            {
                 Some(choice) => {
                     place = None;
                     match self.deliver(choice).await {
@@ -133,6 +144,10 @@ impl<E: Extension> Keeper<E> {
                     lost_races = 0;
                     self.post(Notice { state: ClaimState::Waiting, ..Notice::default() });
                     let place = place.get_or_insert_with(|| queue.idle.join(0));
+                    // A later consumer may have the right that this one lacks.
+                    if has_unreadable {
+                        place.wake_next();
+                    }
                     let event = async {
                         tokio::select! {
                             biased;
