@@ -91,7 +91,7 @@ impl Tls {
 ///
 /// rustls starts with P-384, which a member answers with a request for another key, at the cost of a round trip.
 #[cfg(feature = "tls")]
-deprecated,
+#[allow(deprecated, reason = "the members use ring too, whose alternative needs a far longer build")]
 pub fn prefer_fast_key_exchange() {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
