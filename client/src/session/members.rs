@@ -18,6 +18,9 @@ use super::rule::{Due, PROBE_TIMEOUT, PROGRESS_BYTES, Rule};
 use crate::failover::{self, ConnectError, Connection, Failover};
 use crate::tls;
 
+/// The result of an attach, with its connection if one could be opened.
+type Attempt = (Option<Connection>, Result<Stream, Fault>);
+
 /// The capacity of the outbound frame queue. It is kept small so that, under load, requests wait in the
 /// session task, which batches them into one frame.
 const OUTBOUND_FRAMES_MAX: usize = 2;
@@ -31,7 +34,7 @@ pub(super) struct Members {
     failover: Failover,
     compression: Option<CompressionEncoding>,
     connections: Vec<Option<Connection>>,
-    attach: Option<BoxFuture<'static, (Option<Connection>, Result<Stream, Fault>)>>,
+    attach: Option<BoxFuture<'static, Attempt>>,
     probes: FuturesUnordered<BoxFuture<'static, Probe>>,
     /// When the connections that the stream does not use are closed.
     spares_due: Option<Instant>,

@@ -232,7 +232,7 @@ mod tests {
 
     /// Plays one step of a trace, and returns its result.
     fn step(rule: &mut Rule, start: Instant, now: &mut Instant, words: &[&str]) -> String {
-        let number = |index: usize| words.get(index).map_or(10_000, |word| word.parse().unwrap());
+        let number = |index: usize| words.get(index).map_or(10_000, |word| word.parse().expect("a number"));
         let time = |at: Option<Instant>| at.map_or("never".into(), |at| (at - start).as_millis().to_string());
         match words[0] {
             "members" => {
@@ -262,13 +262,14 @@ mod tests {
 
     #[test]
     fn the_rule_follows_the_shared_traces() {
-        let traces = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/traces/failover")).unwrap();
-        let paths = Vec::from_iter(traces.map(|entry| entry.unwrap().path()));
+        let traces = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/traces/failover"))
+            .expect("the traces exist");
+        let paths = Vec::from_iter(traces.map(|entry| entry.expect("an entry").path()));
         assert!(!paths.is_empty());
         for path in paths {
             let start = Instant::now();
             let (mut rule, mut now) = (Rule::new(1, |limit| limit, start), start);
-            let trace = std::fs::read_to_string(&path).unwrap();
+            let trace = std::fs::read_to_string(&path).expect("a readable trace");
             for line in trace.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 let (action, expected) = line.split_once(" -> ").unwrap_or((line, ""));
                 let words = Vec::from_iter(action.split_whitespace());

@@ -240,15 +240,26 @@ mod tests {
         let message = framed(&vec![b'a'; LARGE_MESSAGE_BYTES]);
         let send = async |encoding| {
             let body = Body::new(Full::new(message.clone()));
-            let response = http::Response::builder().header("grpc-encoding", encoding).body(body).unwrap();
-            enable_bypass(response, &Backlog::new(1 << 20), None).collect().await.unwrap().to_bytes()
+            let response = http::Response::builder()
+                .header("grpc-encoding", encoding)
+                .body(body)
+                .expect("a valid response");
+            enable_bypass(response, &Backlog::new(1 << 20), None)
+                .collect()
+                .await
+                .expect("the body arrives")
+                .to_bytes()
         };
         assert_eq!(send("identity").await, message);
         let sent = send("gzip").await;
         let (head, compressed) = sent.split_at(PREFIX_BYTES);
         assert_eq!(head, prefix(true, compressed.len()));
         let mut plain = Vec::new();
-        Compression::Gzip.decompressor(compressed).unwrap().read_to_end(&mut plain).unwrap();
+        Compression::Gzip
+            .decompressor(compressed)
+            .expect("gzip is supported")
+            .read_to_end(&mut plain)
+            .expect("valid gzip");
         assert_eq!(plain, message[PREFIX_BYTES..]);
     }
 }

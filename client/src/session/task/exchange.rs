@@ -190,7 +190,9 @@ impl Task {
             }
             let frame = self.next_frame(now);
             // If the stream has closed, its inbound half reports why.
-            let _ = self.stream.as_ref().map(|stream| stream.outbound.try_send(frame));
+            if let Some(stream) = &self.stream {
+                drop(stream.outbound.try_send(frame));
+            }
         }
         true
     }
