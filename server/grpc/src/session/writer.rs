@@ -7,11 +7,13 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use prometheus::Histogram;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{WireType, encode_key, encode_varint, message};
 use quorate_coordination::client_memory::Backlog;
 use quorate_coordination::connection::ConnectionGuard;
 use quorate_coordination::outbox::{Encoding, OutboxReader, Outgoing, SharedRead};
 use quorate_core::error::Error;
+use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::tree::znode::Stat;
 use quorate_discovery::holdings::claims::Registrations;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_locks::claims::Notices;
@@ -32,6 +34,10 @@ const MESSAGES_FIELD: u32 = 3;
 const REPLY_FIELD: u32 = 1;
 /// The field number of `Reply.read`.
 const READ_FIELD: u32 = 5;
+/// The field number of `ReadResult.children`.
+const CHILDREN_FIELD: u32 = 4;
+/// The field number of `Children.children`.
+const CHILD_FIELD: u32 = 1;
 
 /// Turns the session's outbox into frames. Dropping it detaches the session.
 pub(super) struct Writer {
@@ -146,13 +152,46 @@ fn frame_of(batch: Batch, mut frame: v1::ServerFrame, backlog: &Backlog) -> Repl
 
 /// Encodes a read result that several sessions share as a `ReadResult` message. The encoding is cached.
 fn encoded_result(shared: &SharedRead) -> Bytes {
-    shared.encoded(Encoding::Protobuf, |reply| {
-        reply.result.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into()
+    shared.encoded(Encoding::Protobuf, |reply| match &reply.result {
+        Ok(ReadResult::Children { children, stat, more }) => encode_children(children, *stat, *more).into(),
+        other => other.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into(),
     })
+}
+
+/// Encodes a list as a `ReadResult` message. It converts one child at a time, because a whole list takes ten times the
+/// memory of its encoding.
+fn encode_children(children: &[Child], stat: Stat, more: bool) -> Vec<u8> {
+    let mut list = Vec::new();
+    for child in children {
+        message::encode(CHILD_FIELD, &v1::Child::from(child.clone()), &mut list);
+    }
+    list.extend(v1::Children { children: Vec::new(), stat: Some(stat.into()), more }.encode_to_vec());
+    let mut head = Vec::new();
+    put_field_header(&mut head, CHILDREN_FIELD, list.len());
+    [head, list].concat()
 }
 
 /// Appends the key and the length of a field that contains a message.
 fn put_field_header(out: &mut Vec<u8>, field: u32, length: usize) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_encoded_as_the_generated_code_would() {
+        let child = |number| Child { name: format!("child-{number}"), stat: None, data: None };
+        for (count, more) in [(0, false), (1, true), (3000, false)] {
+            let children: Vec<Child> = (0..count).map(child).collect();
+            let stat = Stat { num_children: count, ..Stat::default() };
+            let encoded = encode_children(&children, stat, more);
+            assert_eq!(
+                encoded,
+                v1::ReadResult::from(ReadResult::Children { children, stat, more }).encode_to_vec()
+            );
+        }
+    }
 }

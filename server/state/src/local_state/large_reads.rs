@@ -143,7 +143,13 @@ impl LocalState {
                 let Some(stat) = stat_of(state, path, caller).filter(|stat| has_many_children(*stat)) else {
                     return Found::Own(read());
                 };
-                self.cached(key_of_list(request, stat), backlog, read)
+                let key = key_of_list(request, stat);
+                if let Some(shared) = self.find_cached(&key) {
+                    return Found::Shared(shared);
+                }
+                // Callers that arrive during the build wait for its result, instead of each holding a copy.
+                let _turn = self.list_turns[stat.czxid.0 as usize % self.list_turns.len()].lock();
+                self.cached(key, backlog, read)
             }
             _ => Found::Own(read()),
         }

@@ -112,6 +112,8 @@ pub struct LocalState {
     published: Mutex<Published>,
     attached_count: Arc<AtomicUsize>,
     shared_reads: Mutex<large_reads::Cache>,
+    /// One of these is held while a shared list is built. There are several, so that other lists rarely wait.
+    list_turns: [Mutex<()>; 31],
     own_changes: WeakTable<SessionId, Notify>,
     node_changes: WeakTable<Arc<str>, Notify>,
     progress: watch::Sender<Progress>,
@@ -196,6 +198,7 @@ impl LocalState {
             load: inner.load.clone(),
             inner: Opaque::new(Mutex::new(inner)),
             shared_reads: Mutex::default(),
+            list_turns: Default::default(),
             own_changes: WeakTable::default(),
             node_changes: WeakTable::default(),
             progress: watch::Sender::new(progress),
