@@ -40,6 +40,8 @@ const INSTANCE_CA: &str = "instance_ca";
 const CLIENT_CERTIFICATE: (&str, &str) = ("client_cert", "client_key");
 /// The node metadata key that sets [`ClientTls::checks_host`] if its value is `true`.
 const CHECK_NAME: &str = "check_instance_name";
+/// The node metadata key that sets [`ClientTls::skips_verification`] if its value is `false`.
+const VERIFY: &str = "verify_instances";
 /// Maximum length, in characters, of the zone name and of each file path that a client reports. Longer
 /// values are truncated. The limit bounds memory use, because the member copies these strings for each
 /// service that the client uses.
@@ -345,6 +347,7 @@ impl ClientCache {
                     .map(bounded)
                     .zip(metadata(CLIENT_CERTIFICATE.1).map(bounded)),
                 checks_host: metadata(CHECK_NAME) == Some("true"),
+                skips_verification: metadata(VERIFY) == Some("false"),
             },
         };
         self.has_generated_bootstrap = metadata(NAMESPACES).or(metadata(INSTANCE_CA)).is_some();

@@ -182,8 +182,14 @@ impl ServiceView {
         !self.client.is_envoy && Transport::of_service(self) == Transport::Tls
     }
 
-    /// Explains what a gRPC client does differently, or may lack, while TLS instances get traffic.
-    fn mixed_tls_warning(&self) -> Option<&'static str> {
+    /// Explains what the client does differently, or may lack, while TLS instances get traffic.
+    fn tls_warning(&self) -> Option<&'static str> {
+        if self.client.is_envoy {
+            let uses_tls = || Transport::of_service(self) != Transport::Plaintext;
+            return (self.client.tls.trusts_nobody() && uses_tls()).then_some(
+                "calls to the TLS instances fail, because this Envoy has no CA; print its configuration with --instance-ca",
+            );
+        }
         if !self.has_tls_clusters() {
             return None;
         }
@@ -243,7 +249,7 @@ impl ServiceView {
             Some(Refusal::Unverifiable(reason)) => return vec![reason.into()],
             None => {}
         }
-        let mut warnings = Vec::from_iter(self.mixed_tls_warning().map(String::from));
+        let mut warnings = Vec::from_iter(self.tls_warning().map(String::from));
         let relevant = self.client.limitations.iter().filter(|row| self.is_affected_by(row.limitation));
         warnings.extend(relevant.map(|row| row.describe()));
         if !self.service.policy().balancing.is_keyed() {

@@ -29,6 +29,15 @@ pub struct ClientTls {
     pub certificate: Option<(String, String)>,
     /// Whether an instance of a service without an identity must prove the name `SERVICE.NAMESPACE`.
     pub checks_host: bool,
+    /// Whether Envoy, if it has no CA, accepts any certificate instead of none.
+    pub skips_verification: bool,
+}
+
+impl ClientTls {
+    /// Returns whether an Envoy with these files can call no TLS instance.
+    pub fn trusts_nobody(&self) -> bool {
+        self.ca.is_none() && !self.skips_verification
+    }
 }
 
 /// Explains why the client cannot verify the service's identity, if that is so. It must then call no instance.
@@ -131,7 +140,13 @@ fn envoy_context(tls: &ClientTls, names: &[PeerName]) -> xds::CommonTlsContext {
         }),
         validation_context_sds_secret_config: Some(secret(CA_SECRET)),
     };
+    // Without a validation context, Envoy accepts any certificate. None has this SHA-256 digest.
+    let reject_all = || xds::CertificateValidationContext {
+        verify_certificate_hash: vec!["00".repeat(32)],
+        ..Default::default()
+    };
     xds::CommonTlsContext {
+        validation_context: tls.trusts_nobody().then(reject_all),
         // As a client, Envoy stops at TLS 1.2 by default.
         tls_params: Some(xds::TlsParameters {
             tls_maximum_protocol_version: xds::TlsProtocol::TlsV13.into(),

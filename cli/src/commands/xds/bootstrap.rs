@@ -39,13 +39,17 @@ pub struct BootstrapArguments {
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", requires = "envoy")]
     pub(super) namespaces: Vec<String>,
     /// File with the CAs that issue the certificates of instances. Without it, calls to a service with an identity
-    /// fail, and Envoy accepts any certificate from other services.
+    /// fail, and so do Envoy's calls to any instance that uses TLS.
     #[arg(long, value_name = "FILE")]
     instance_ca: Option<PathBuf>,
     /// Accept any certificate of --instance-ca from a service without an identity, instead of requiring the name
     /// SERVICE.NAMESPACE.
     #[arg(long, requires = "instance_ca", conflicts_with = "linkerd")]
     no_instance_name_check: bool,
+    /// Let Envoy accept any certificate from a service without an identity. Anyone on the network path can then read
+    /// and change its requests.
+    #[arg(long, requires = "envoy", conflicts_with = "instance_ca")]
+    no_instance_verification: bool,
     /// File with the certificate that the client presents to instances.
     #[arg(long, value_name = "FILE", requires = "instance_ca", conflicts_with = "linkerd")]
     client_cert: Option<PathBuf>,
@@ -192,6 +196,9 @@ impl BootstrapArguments {
         if let Some(path) = &self.instance_ca {
             metadata["instance_ca"] = file(path).into();
             metadata["check_instance_name"] = (!self.no_instance_name_check).to_string().into();
+        }
+        if self.no_instance_verification {
+            metadata["verify_instances"] = "false".into();
         }
         if let Some(certificate) = &self.client_cert {
             metadata["client_cert"] = file(certificate).into();

@@ -488,6 +488,10 @@ pub struct TlsParameters {
 pub struct CertificateValidationContext {
     #[prost(message, optional, tag = "1")]
     pub trusted_ca: ::core::option::Option<DataSource>,
+    #[prost(string, repeated, tag = "2")]
+    pub verify_certificate_hash: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
     #[prost(message, repeated, tag = "9")]
     pub match_subject_alt_names: ::prost::alloc::vec::Vec<StringMatcher>,
     #[prost(message, optional, tag = "11")]
