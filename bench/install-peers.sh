@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Downloads the newest ZooKeeper and etcd from Debian sid into target/peers, for run.py.
+# Downloads the newest ZooKeeper and etcd from Debian sid, and conda-forge's Consul, into target/peers, for run.py.
 #
-# Installs no packages and leaves the system's APT sources unchanged. Requires apt-get, python3 and java.
+# Installs no packages and leaves the system's APT sources unchanged. Requires apt-get, micromamba, python3 and java.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 peers=${CARGO_TARGET_DIR:-$root/target}/peers
@@ -31,7 +31,8 @@ APT::Sandbox::User "";
 END
 export APT_CONFIG=$work/apt.conf
 apt-get update --quiet=2
-packages=$(apt-get install --simulate zookeeper etcd-server | sed --quiet 's/^Inst \(etcd-server\|lib[^ ]*-java\) .*/\1/p')
+packages=$(apt-get install --simulate zookeeper etcd-server etcd-client |
+  sed --quiet 's/^Inst \(etcd-server\|etcd-client\|lib[^ ]*-java\) .*/\1/p')
 (
   cd "$work/packages"
   # shellcheck disable=SC2086  # one word for each package
@@ -72,8 +73,12 @@ for path in sys.argv[1:]:
         for name, data in entries.items():
             jar.writestr(name, data)
 END
-cp "$work/files/usr/bin/etcd" "$peers/"
+cp "$work"/files/usr/bin/{etcd,etcdctl} "$peers/"
+consul=1.7.3
+micromamba create --yes --quiet --prefix "$work/consul" --channel conda-forge "consul=$consul"
+cp "$work/consul/bin/consul" "$peers/"
+echo "$consul" >"$peers/consul.version"
 version() { dpkg-deb --field "$work/packages/$1"_*.deb Version; }
 version libzookeeper-java >"$peers/zookeeper.version"
 version etcd-server >"$peers/etcd.version"
-echo "downloaded to $peers: ZooKeeper $(cat "$peers/zookeeper.version") and etcd $(cat "$peers/etcd.version")"
+echo "downloaded to $peers: ZooKeeper $(cat "$peers/zookeeper.version"), etcd $(cat "$peers/etcd.version") and Consul $consul"

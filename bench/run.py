@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Measures Quorate beside ZooKeeper and etcd, and runs the release checks that need a cluster under load.
+"""Measures Quorate beside ZooKeeper, etcd and Consul, and runs the release checks that need a cluster under load.
 
 environment:
   QUORATED     the server. Default: target/shipped/quorated, from deploy/build.sh
   RUST_CLIENT  use this build of quorate-bench instead of making an optimised one
   WHEEL        use this Python SDK instead of building it
-  PEERS        the directory of ZooKeeper and etcd. Default: target/peers, which install-peers.sh fills
+  PEERS        the directory of ZooKeeper, etcd and Consul. Default: target/peers, which install-peers.sh fills
 """
 
 import argparse
@@ -84,7 +84,9 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument("--clients", type=positive, default=1000, help="clients with a session each (default: 1000)")
     command.add_argument("--fault", action="append", choices=overload.FAULTS, help="only this fault")
     command.add_argument("--cores", type=float, help="each member's limit. Default: ten times the cost at rest")
-    command.add_argument("--peers", action="store_true", help="also measure ZooKeeper and etcd")
+    clients = command.add_mutually_exclusive_group()
+    clients.add_argument("--library", choices=overload.PROGRAMS, default="go", help="whose clients (default: go)")
+    clients.add_argument("--peers", action="store_true", help="also measure ZooKeeper and etcd, with Go clients")
     command.add_argument("--output", type=Path, default=WORK / "overload.json", help="where to save the results")
     return main
 

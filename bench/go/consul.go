@@ -21,10 +21,12 @@ type httpResponse struct {
 	body   []byte
 }
 
-// callHTTP sends any content as JSON.
+// callHTTP sends any content other than bytes as JSON.
 func callHTTP(ctx context.Context, client *http.Client, method, url string, content any) (*httpResponse, error) {
 	var encoded bytes.Buffer
-	if content != nil {
+	if raw, isRaw := content.([]byte); isRaw {
+		encoded.Write(raw)
+	} else if content != nil {
 		if err := json.NewEncoder(&encoded).Encode(content); err != nil {
 			return nil, err
 		}

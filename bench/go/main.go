@@ -1,4 +1,4 @@
-// Command bench is the benchmark's client in Go, for Quorate, ZooKeeper and etcd. ../run.py starts the clusters and
+// Command bench is the benchmark's client in Go, for Quorate and its peers. ../run.py starts the clusters and
 // this program, and ../runner/client.py describes what they exchange.
 //
 // The table of commands below leads to all other files. What a command opens stays open until the input ends.
@@ -36,8 +36,13 @@ type program struct {
 var commands = map[string]func(*program, context.Context, arguments) (figures, error){
 	// Reads and writes, in repeat.go.
 	"populate": (*program).populate,
+	"value":    (*program).resizeValue,
 	"repeat":   (*program).repeat,
 	"pace":     (*program).pace,
+
+	// Services and blocking queries through Consul's API, in consul_store.go.
+	"instances": (*program).registerInstances,
+	"watchers":  (*program).startBlockingQueries,
 
 	// A deploy of one service with many subscribers, in deploy.go.
 	"deploy":  (*program).prepareDeploy,

@@ -18,6 +18,12 @@ func (p *program) populate(ctx context.Context, _ arguments) (_ figures, err err
 	return nil, concurrently(ctx, callersMax, func(caller int) error { return p.store.create(ctx, pathOf(caller)) })
 }
 
+// resizeValue takes BYTES.
+func (p *program) resizeValue(_ context.Context, a arguments) (figures, error) {
+	value = make([]byte, a.number(0))
+	return nil, nil
+}
+
 // repeat takes OPERATION CALLERS MILLISECONDS, and has each caller repeat the operation without a pause.
 func (p *program) repeat(ctx context.Context, a arguments) (figures, error) {
 	call := p.operation(a[0])
@@ -63,7 +69,15 @@ func (p *program) pace(ctx context.Context, a arguments) (figures, error) {
 }
 
 func (p *program) operation(name string) func(context.Context, string) error {
-	return map[string]func(context.Context, string) error{"set": p.store.set, "get": p.store.get}[name]
+	switch name {
+	case "set":
+		return p.store.set
+	case "health":
+		return p.store.(*consulStore).listHealthy
+	case "notify":
+		return p.store.(*consulStore).notify
+	}
+	return p.store.get
 }
 
 func pathOf(caller int) string { return fmt.Sprint("/go-", caller) }

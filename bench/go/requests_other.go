@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"strings"
 	"time"
@@ -121,27 +120,10 @@ func queryDNS(name string, kind dnsmessage.Type) func(context.Context, *user) er
 }
 
 func (u *user) resolve(name string, kind dnsmessage.Type) error {
-	question := dnsmessage.Question{Name: dnsmessage.MustNewName(name), Type: kind, Class: dnsmessage.ClassINET}
-	query, err := (&dnsmessage.Message{Questions: []dnsmessage.Question{question}}).Pack()
-	if err != nil {
-		return err
-	}
 	conn, err := net.Dial("udp", u.member.dns)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	if err := errors.Join(conn.SetDeadline(time.Now().Add(dnsTimeout)), errorOf(conn.Write(query))); err != nil {
-		return err
-	}
-	response := make([]byte, 512)
-	length, err := countingConn{conn, u.received}.Read(response)
-	if err != nil {
-		return err
-	}
-	header, err := new(dnsmessage.Parser).Start(response[:length])
-	if err == nil && header.RCode != dnsmessage.RCodeSuccess {
-		return fmt.Errorf("%s: %v", name, header.RCode)
-	}
-	return err
+	return askDNS(countingConn{conn, u.received}, name, kind)
 }

@@ -32,6 +32,10 @@ func openStore(ctx context.Context, system string, endpoints []string) (store, e
 	case "zookeeper":
 		conn, _, err := zk.Connect(endpoints, sessionTTL, zk.WithLogInfo(false))
 		return zookeeperStore{conn}, err
+	case "consul":
+		return newConsulStore(endpoints), nil
+	case "dns":
+		return newResolver(endpoints)
 	}
 	return nil, fmt.Errorf("unknown system %q", system)
 }

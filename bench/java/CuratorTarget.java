@@ -1,5 +1,11 @@
+import java.util.concurrent.CountDownLatch;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
+import org.apache.curator.framework.recipes.queue.QueueBuilder;
+import org.apache.curator.framework.recipes.queue.QueueConsumer;
+import org.apache.curator.framework.recipes.queue.QueueSerializer;
+import org.apache.curator.framework.state.ConnectionState;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 
 /** A Curator client, whose session lasts as long as the library's default TTL. */
@@ -17,8 +23,8 @@ final class CuratorTarget implements Target {
   }
 
   @Override
-  public void set(String path) throws Exception {
-    client.setData().forPath(path, VALUE);
+  public void set(String path, byte[] value) throws Exception {
+    client.setData().forPath(path, value);
   }
 
   @Override
@@ -26,5 +32,48 @@ final class CuratorTarget implements Target {
     // Curator syncs in the background, so both requests share a round trip.
     client.sync().forPath(path);
     client.getData().forPath(path);
+  }
+
+  @Override
+  public void takePermit(String path) throws Exception {
+    new InterProcessSemaphoreV2(client, path, PERMITS).acquire().close();
+  }
+
+  @Override
+  public void put(String queue) throws Exception {
+    try (var items = QueueBuilder.builder(client, null, new Items(null), queue).putInBackground(false).buildQueue()) {
+      items.start();
+      items.put(VALUE);
+    }
+  }
+
+  @Override
+  public void consume(String queue, CountDownLatch left) throws Exception {
+    var consumer = new Items(left);
+    // With a lock path, an item stays until its consumer has returned.
+    try (var items = QueueBuilder.builder(client, consumer, consumer, queue).lockPath(queue + "-locks").buildQueue()) {
+      items.start();
+      left.await();
+    }
+  }
+
+  private record Items(CountDownLatch left) implements QueueConsumer<byte[]>, QueueSerializer<byte[]> {
+    @Override
+    public void consumeMessage(byte[] item) {
+      left.countDown();
+    }
+
+    @Override
+    public void stateChanged(CuratorFramework client, ConnectionState state) {}
+
+    @Override
+    public byte[] serialize(byte[] item) {
+      return item;
+    }
+
+    @Override
+    public byte[] deserialize(byte[] bytes) {
+      return bytes;
+    }
   }
 }

@@ -3,9 +3,10 @@
 A client is started as `PROGRAM SYSTEM ENDPOINTS`. Each line of its input is a command, to which it replies with a JSON
 object on one line. It exits with an error if a command fails, and without one at the end of its input.
 
-All clients know these two commands. src/command.rs and go/main.go list the further ones of Rust and Go.
+All clients know these commands. src/command.rs and go/main.go list the further ones of Rust and Go.
 
 - `populate` creates the callers' nodes, of 100 bytes each.
+- `value BYTES` changes the size of what `set` writes.
 - `repeat OPERATION CALLERS MILLISECONDS` has each caller repeat `set`, or the linearizable `get`, without a pause. The
   reply has the number of `operations`.
 """

@@ -30,10 +30,10 @@ def quorated() -> Path:
 
 @cache
 def peers() -> Path:
-    """Returns the directory with ZooKeeper and etcd."""
+    """Returns the directory with ZooKeeper, etcd and Consul."""
     if given := os.environ.get("PEERS"):
         return Path(given).resolve()
-    if not (TARGET / "peers/etcd.version").exists():
+    if not (TARGET / "peers/consul.version").exists():
         output_of(BENCH / "install-peers.sh")
     return TARGET / "peers"
 
@@ -70,6 +70,13 @@ def python() -> Command:
     sdk = Path(os.environ.get("WHEEL", ROOT / "client/python")).resolve()
     output_of(sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--target", packages, sdk, KAZOO)
     return ["env", f"PYTHONPATH={packages}", sys.executable, BENCH / "python/main.py"]
+
+
+@cache
+def command_line() -> Command:
+    """Runs the `quorate` beside the server, or etcdctl."""
+    tools = [f"QUORATE={quorated().with_name('quorate')}", f"ETCDCTL={peers() / 'etcdctl'}"]
+    return ["env", *tools, sys.executable, BENCH / "python/command_line.py"]
 
 
 def output_of(*command: str | Path) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import programs, usage
-from .measurements import deploys, fleets, libraries, light_load, memory, recovery, throughput
+from .measurements import deploys, fleets, interfaces, light_load, memory, recipes, recovery, throughput
 from .programs import ROOT, WORK
 from .run import BenchmarkError, Run, save_json
 from .systems import NAMES
@@ -29,15 +29,17 @@ MEASUREMENTS = {
         Measurement(throughput.TABLE, throughput.measure, [programs.rust]),
         Measurement(recovery.TABLE, recovery.measure, [programs.rust]),
         Measurement(light_load.TABLE, light_load.measure, [programs.rust, programs.go]),
-        Measurement(libraries.TABLE, libraries.measure, [programs.rust, programs.go, programs.java, programs.python]),
+        Measurement(interfaces.TABLE, interfaces.measure, interfaces.CLIENTS),
+        Measurement(recipes.TABLE, recipes.measure, [programs.java]),
+        Measurement(recipes.BACKLOG, recipes.measure_backlog, [programs.java]),
         Measurement(deploys.TABLE, deploys.measure, [programs.go]),
         Measurement(memory.TABLE, memory.measure, [programs.rust]),
         Measurement(fleets.TABLE, fleets.measure, [programs.go]),
     ]
 }
 
-# A peer is ahead or level in single writes and in the idle cost. Those rows stay, so that the selection is fair.
-SUMMARY_ROWS = [throughput.WRITES, throughput.SINGLE_WRITES, throughput.READS]
+# A peer is ahead or level in single writes, watchers and the idle cost. Those rows stay, so that the selection is fair.
+SUMMARY_ROWS = [throughput.WRITES, throughput.SINGLE_WRITES, throughput.READS, throughput.WATCHERS]
 SUMMARY_ROWS += [recovery.FAILOVER, recovery.MEMORY, recovery.IDLE_CPU]
 TABLES = [Table("summary", README, NAMES, SUMMARY_ROWS, NAMES[1:]), *(each.table for each in MEASUREMENTS.values())]
 
@@ -88,7 +90,7 @@ def conditions(run: Run, build: str | None) -> dict[str, str]:
         "machine": usage.machine(),
         "digest": hashlib.sha256(server.read_bytes()).hexdigest(),
     }
-    for peer in NAMES[1:]:
+    for peer in interfaces.TABLE.peers:
         # The part after the hyphen is Debian's revision.
         found[peer] = (programs.peers() / f"{peer.lower()}.version").read_text().strip().partition("-")[0]
     return found

@@ -1,6 +1,7 @@
-"""The command lines of Quorate, ZooKeeper and etcd, and the ways to ask a member for its state."""
+"""The command lines of Quorate and its peers, and the ways to ask a member for its state."""
 
 import http.client
+import json
 import socket
 from abc import ABC, abstractmethod
 from contextlib import closing
@@ -13,7 +14,7 @@ from .programs import Command
 HOST = "127.0.0.1"
 # The smallest cluster that tolerates a failure. Further members of Quorate join as observers.
 VOTERS = 3
-# ZooKeeper uses the port `http` for its elections.
+# ZooKeeper uses the port `http` for its elections, and Consul for its gossip.
 LISTENERS = ("client", "peer", "http", "zookeeper", "consul", "dns")
 PROBE_TIMEOUT_SECONDS = 5
 
@@ -132,6 +133,35 @@ class Etcd(System):
     def is_leader(self, member: Member) -> bool:
         member.get("/health", "client")
         return member.metrics("client")["etcd_server_is_leader"] == 1
+
+
+class Consul(System):
+    """Has the timing that its manual recommends for production. The servers also act as the agents."""
+
+    name = "Consul"
+
+    def command(self, member: Member, voters: list[Member]) -> Command:
+        ports = {"http": "consul", "dns": "dns", "server": "peer", "serf_lan": "http"}
+        settings = {
+            "server": True,
+            "bootstrap_expect": len(voters),
+            "node_name": f"server-{member.id}",
+            "data_dir": str(member.directory),
+            "bind_addr": HOST,
+            "ports": {name: member.ports[listener] for name, listener in ports.items()} | {"serf_wan": -1},
+            "retry_join": [voter.address("http") for voter in voters if voter != member],
+            "retry_interval": "1s",
+            "performance": {"raft_multiplier": 1},
+            "limits": {"http_max_conns_per_client": 100_000},
+            "disable_update_check": True,
+            "log_level": "warn",
+        }
+        file = member.directory.with_suffix(".json")
+        file.write_text(json.dumps(settings))
+        return [programs.peers() / "consul", "agent", "-config-file", file]
+
+    def is_leader(self, member: Member) -> bool:
+        return bool(json.loads(member.get("/v1/status/leader", "consul")) == member.address("peer"))
 
 
 # The columns of a table that compares the systems.

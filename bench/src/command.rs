@@ -21,6 +21,8 @@ pub enum Command {
     Open { sessions: usize },
     /// Creates the nodes that each session reads and writes.
     Populate,
+    /// Changes the size of what the operation `set` writes.
+    Value { bytes: usize },
     /// Reads through each session, and so fails if one has expired.
     Ping,
     /// Spreads callers over the sessions, and has each repeat an operation.
@@ -59,6 +61,7 @@ impl Command {
         match self {
             Command::Open { sessions } => load.open(sessions).await?,
             Command::Populate => load.populate().await?,
+            Command::Value { bytes } => load.value = vec![b'x'; bytes].into(),
             Command::Ping => load.ping().await?,
             Command::Repeat { operation, callers, milliseconds } => {
                 return closed_loop::run(load, operation, callers, Duration::from_millis(milliseconds)).await;

@@ -1,12 +1,13 @@
 """`run.py overload`: many clients go through faults while the members have little CPU time to spare.
 
 The members may use ten times what Quorate's clients cost at rest. The other systems get the same limit, and their
-figures are only reported.
+figures are only reported. Python's clients run the sessions of the Rust SDK.
 """
 
 import argparse
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from .. import programs
 from ..client import Client, milliseconds
@@ -56,15 +57,16 @@ FAULTS: dict[str, Callable[[Cluster, Throttle], None]] = {
     "killed-leader": killed_leader,
     "rolling-restart": rolling_restart,
 }
+PROGRAMS = {"go": programs.go, "java": programs.java, "python": programs.python}
 
 
 def check(run: Run, options: argparse.Namespace) -> None:
-    programs.go()
+    program = PROGRAMS[options.library]()
     results: dict[str, dict[str, Figures]] = {}
     cores = options.cores
     for system in all_systems() if options.peers else [Quorate()]:
         for fault in options.fault or FAULTS:
-            figures = measure(run, system, fault, run.count(options.clients), cores)
+            figures = measure(run, program, system, fault, run.count(options.clients), cores)
             run.log(f"{system.name}, {fault}: {describe(figures)}")
             cores = figures["cores"]
             results.setdefault(system.name, {})[fault] = figures
@@ -80,9 +82,17 @@ def has_passed(figures: Figures) -> bool:
     return figures["expired"] == 0 and figures["seconds"] <= RECOVERY_SECONDS_MAX and figures["dials"] <= DIALS_MAX
 
 
-def measure(run: Run, system: System, fault: str, clients: int, cores: float | None) -> Figures:
+def accepted_connections() -> int:
+    """Counts the TCP connections that all servers in this network namespace have accepted."""
+    names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line.startswith("Tcp"))
+    return int(values[names.index("PassiveOpens")])
+
+
+def measure(
+    run: Run, program: programs.Command, system: System, fault: str, clients: int, cores: float | None
+) -> Figures:
     """Runs one fault on a new cluster. Without `cores` for each member, it derives them from the cost at rest."""
-    with Cluster(system) as cluster, Client(programs.go(), cluster) as client:
+    with Cluster(system) as cluster, Client(program, cluster) as client:
         (empty,) = cores_used([cluster], run.seconds(QUIET_SECONDS))
         client.call("holders", clients)
         time.sleep(run.seconds(QUIET_SECONDS))
@@ -92,8 +102,10 @@ def measure(run: Run, system: System, fault: str, clients: int, cores: float | N
             for pid in cluster.pids():
                 throttle.add(pid)
             time.sleep(run.seconds(QUIET_SECONDS))
+            accepted = accepted_connections()
             FAULTS[fault](cluster, throttle)
             recovery = client.measure("await-holders", milliseconds(GIVE_UP_SECONDS))
             time.sleep(run.seconds(max(EXPIRY_SECONDS - recovery["seconds"], 0)))
-        counts = client.call("count-holders")
+        # Only the Go clients count their own connections.
+        counts = {"dials": (accepted_connections() - accepted) / clients} | client.call("count-holders")
     return {"cores": cores, "seconds": recovery["seconds"], "missing": recovery["missing"], **counts}

@@ -51,6 +51,7 @@ WORKLOADS = {
 WRITES = Row("Writes per second, 256 in flight", "writes", "rate")
 SINGLE_WRITES = Row("Writes per second, one at a time", "single writes", "rate")
 READS = Row("Linearizable reads per second, 256 in flight", "reads", "rate")
+WATCHERS = Row("Time from a write until the last of 1,000 watchers is notified", "watchers", "p50_ms", "ms")
 ROWS = [
     WRITES,
     Row("Write latency under that load, 99th percentile", "writes", "p99_ms", "ms"),
@@ -60,7 +61,7 @@ ROWS = [
     Row("Read latency under that load, 99th percentile", "reads", "p99_ms", "ms"),
     Row("Requests per second, nine local reads to one write, 256 in flight", "mix", "rate"),
     Row("Hand-overs per second of a lock for which 16 clients contend", "lock", "rate"),
-    Row("Time from a write until the last of 1,000 watchers is notified", "watchers", "p50_ms", "ms"),
+    WATCHERS,
 ]
 TABLE = Table("throughput", PERFORMANCE, NAMES, ROWS, peers=NAMES[1:])
 

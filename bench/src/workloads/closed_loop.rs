@@ -75,12 +75,12 @@ impl Callers {
         }
     }
 
-    /// Drives a session whose operations may complete in any order.
+    /// Drives a session whose operations may complete in any order. It starts at least one.
     async fn in_any_order(mut self) -> Outcome<Callers> {
         let mut pending = FuturesUnordered::new();
         let mut count = 0;
         loop {
-            while pending.len() < self.in_flight && Instant::now() < self.until {
+            while pending.len() < self.in_flight && (count == 0 || Instant::now() < self.until) {
                 let started = Instant::now();
                 pending.push((self.start)(&*self.session, self.index, count).map_ok(move |()| started));
                 count += 1;

@@ -36,6 +36,8 @@ pub struct Load {
     pub target: Target,
     /// Background work that is yet to be spawned. A task ends only if it has failed.
     pub tasks: Vec<ResponseFuture<()>>,
+    /// What the operation `set` writes.
+    pub value: Bytes,
     sessions: Vec<Box<dyn Connection>>,
     /// The sessions that write during a failover.
     writers: Vec<Arc<dyn Connection>>,
@@ -52,6 +54,7 @@ impl Load {
         Load {
             target,
             tasks: Vec::new(),
+            value: VALUE,
             sessions: Vec::new(),
             writers: Vec::new(),
             receivers: 0,

@@ -61,7 +61,7 @@ impl Operation {
         let target = load.target.clone();
         Ok(match self {
             Operation::Set | Operation::Get | Operation::GetLocal | Operation::Mixed => {
-                self.on_own_nodes(load.sessions.len())
+                self.on_own_nodes(load)
             }
             Operation::Create => Arc::new(move |session, index, count| {
                 session.create(&format!("{parent}/{index}-{count}"), &VALUE)
@@ -108,14 +108,15 @@ impl Operation {
         })
     }
 
-    fn on_own_nodes(self, sessions: usize) -> Start {
-        let paths: Vec<Vec<String>> = (0..sessions).map(node_paths).collect();
+    fn on_own_nodes(self, load: &Load) -> Start {
+        let paths: Vec<Vec<String>> = (0..load.sessions.len()).map(node_paths).collect();
+        let value = load.value.clone();
         let freshness = if self == Operation::Get { Freshness::Linearizable } else { Freshness::Local };
         Arc::new(move |session, index, count| {
             let path = &paths[index][count % NODES_PER_SESSION];
             // The index keeps the sessions of a mix from all writing at the same time.
             if self == Operation::Set || self == Operation::Mixed && (count + index).is_multiple_of(10) {
-                return session.set(path, &VALUE);
+                return session.set(path, &value);
             }
             session.get(path, freshness).map_ok(drop).boxed()
         })

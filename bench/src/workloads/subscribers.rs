@@ -37,6 +37,8 @@ static NEXT_ADDRESS: AtomicU32 = AtomicU32::new(Ipv4Addr::new(10, 0, 0, 1).to_bi
 pub enum Api {
     /// Incremental xDS, with all services on one stream.
     Xds,
+    /// The same, but at the members in turn and each on a connection of its own, as watchers are.
+    XdsApart,
     /// `Registry.WatchService`, with one stream for each service. All clients connect at once.
     Registry,
 }
@@ -55,7 +57,8 @@ pub async fn register(mut registry: RegistryClient<Channel>, service: usize) -> 
     let instance = v1::Instance {
         id: format!("i-{}", address.to_bits()),
         address: address.to_string(),
-        ports: [("main".to_owned(), 8080)].into(),
+        // An earlier client may have used the id, and an equal registration would change nothing.
+        ports: [("main".to_owned(), fastrand::u32(1024..65536))].into(),
         ..v1::Instance::default()
     };
     let service = service_name(service);
@@ -65,12 +68,18 @@ pub async fn register(mut registry: RegistryClient<Channel>, service: usize) -> 
     Ok(())
 }
 
-/// Subscribes clients at the first member, and waits until each has all services.
+/// Subscribes clients, by default at the first member, and waits until each has all services.
 pub async fn open(load: &mut Load, api: Api, count: usize, services: usize) -> Outcome<()> {
     let mut subscribers = Vec::new();
     match api {
         Api::Registry => {
             subscribers = try_join_all((0..count).map(|_| watch_services(&load.target, services))).await?;
+        }
+        Api::XdsApart => {
+            for number in 0..count {
+                let envoy = Envoy::open(load.target.channel(number).await?, number, services).await?;
+                subscribers.push(envoy.into_changes());
+            }
         }
         Api::Xds => {
             for first in (0..count).step_by(ENVOYS_PER_CONNECTION) {
