@@ -187,7 +187,8 @@ impl ServiceView {
         if self.client.is_envoy {
             let uses_tls = || Transport::of_service(self) != Transport::Plaintext;
             return (self.client.tls.trusts_nobody() && uses_tls()).then_some(
-                "calls to the TLS instances fail, because this Envoy has no CA; print its configuration with --instance-ca",
+                "calls to the TLS instances fail, because this Envoy has no CA; give it the node.metadata that \
+                 --instance-ca prints, with --no-instance-name-check unless their certificates name SERVICE.NAMESPACE",
             );
         }
         if !self.has_tls_clusters() {
