@@ -149,8 +149,6 @@ impl Rule {
         let (pause, wait) = match self.members[member].has_failed {
             true if self.is_scout(member) => (self.timeout / 4, self.timeout / 4),
             true => (self.timeout / 4, PROBE_TIMEOUT / 2),
-            // The probe may have reached the same silent member again.
-            false if self.has_one_address => (self.timeout / 2, Duration::ZERO),
             // All other members get their probe within one timeout, however many of them are silent.
             false => (self.timeout / (self.members() as u32 - 2).max(1), Duration::ZERO),
         };

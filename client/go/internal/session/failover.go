@@ -121,9 +121,6 @@ func (f *failover) takeProbe(now time.Time) (member int, mayWait, isDue bool) {
 	switch {
 	case mayWait:
 		f.pausedUntil = now.Add(f.timeout / 4)
-	// The probe may have reached the same silent member again.
-	case f.hasOneAddress:
-		f.pausedUntil = now.Add(f.timeout / 2)
 	// All other members get their probe within one timeout, however many of them are silent.
 	default:
 		f.pausedUntil = now.Add(f.timeout / time.Duration(max(len(f.members)-2, 1)))

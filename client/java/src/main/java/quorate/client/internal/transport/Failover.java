@@ -137,9 +137,8 @@ public final class Failover {
     int member = candidate();
     isProbed[member] = true;
     next = member + 1;
-    // With one address, the probe may have reached the same silent member again. With a list, all other members
-    // get their probe within one timeout, however many of them are silent.
-    long stagger = hasOneAddress ? timeout / 2 : timeout / Math.max(isProbed.length - 2, 1);
+    // All other members get their probe within one timeout, however many of them are silent.
+    long stagger = timeout / Math.max(isProbed.length - 2, 1);
     pausedUntil = now + (hasFailed[member] ? timeout / 4 : stagger);
     return new Probe(member, hasFailed[member]);
   }
