@@ -72,12 +72,14 @@ func (p *program) operation(name string) func(context.Context, string) error {
 	switch name {
 	case "set":
 		return p.store.set
+	case "get":
+		return p.store.get
 	case "health":
 		return p.store.(*consulStore).listHealthy
 	case "notify":
 		return p.store.(*consulStore).notify
 	}
-	return p.store.get
+	panic("unknown operation " + name)
 }
 
 func pathOf(caller int) string { return fmt.Sprint("/go-", caller) }

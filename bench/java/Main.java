@@ -57,7 +57,8 @@ public final class Main {
           Operation operation = switch (input.next()) {
             case "set" -> caller -> target.set(PATHS.get(caller), written);
             case "get" -> caller -> target.get(PATHS.get(caller));
-            default -> caller -> contenders.get(caller).takePermit("/semaphore");
+            case "permit" -> caller -> contenders.get(caller).takePermit("/semaphore");
+            default -> throw new IllegalArgumentException("unknown operation");
           };
           System.out.println("{\"operations\": " + repeat(operation, input.nextInt(), input.nextLong()) + "}");
         }

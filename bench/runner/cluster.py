@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
-from typing import ClassVar, Self
+from typing import ClassVar, Literal, Self
 
 from . import programs, usage
 from .run import BenchmarkError
@@ -24,6 +24,8 @@ LOG_TAIL_LINES = 8
 # Members count as idle below this load, measured for this long.
 IDLE_CORES = 0.2
 IDLE_SECONDS = 0.25
+
+Role = Literal["leader", "follower"]
 
 
 class Cluster:
@@ -113,6 +115,12 @@ class Cluster:
     def followers(self) -> list[Member]:
         leader = self.leader()
         return [member for member in self.live_members() if member != leader]
+
+    def members_for(self, role: Role | None) -> list[Member]:
+        """Returns one member that has the role, or all members without one."""
+        if role is None:
+            return self.members
+        return [self.leader()] if role == "leader" else self.followers()[:1]
 
     def live_members(self) -> list[Member]:
         return [member for member in self.members if member.id in self.processes]

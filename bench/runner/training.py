@@ -82,7 +82,7 @@ def load(
 ) -> None:
     duration = milliseconds(run.seconds(seconds))
     for workload in workloads:
-        with Client(program, cluster, workload.members(cluster), frontend) as client:
+        with Client(program, cluster, cluster.members_for(workload.role), frontend) as client:
             workload.open(run, client)
             client.call("repeat", workload.operation, workload.callers, duration)
     with Client(program, cluster, frontend=frontend) as client:

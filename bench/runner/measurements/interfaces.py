@@ -5,12 +5,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import groupby
+from typing import get_args
 
 from .. import programs
 from ..client import Client
-from ..cluster import Cluster, settle
+from ..cluster import Cluster, Role, settle
 from ..run import Columns, Figures, Run
-from ..systems import Consul, Etcd, Member, Quorate, ZooKeeper
+from ..systems import Consul, Etcd, Quorate, ZooKeeper
 from ..tables import PERFORMANCE, Row, Table, two_digits
 from ..warm_up import SETTLE_SECONDS, warm_clusters, warm_up
 
@@ -40,12 +41,7 @@ class Workload:
     # The commands that precede this workload.
     before: tuple[str, ...] = ()
     # The role of the only member to use. By default, the client gets all.
-    role: str = ""
-
-    def members(self, cluster: Cluster) -> list[Member]:
-        if not self.role:
-            return cluster.members
-        return [cluster.leader()] if self.role == "leader" else cluster.followers()[:1]
+    role: Role | None = None
 
 
 @dataclass(frozen=True)
@@ -109,7 +105,7 @@ def notifications(*opening: str) -> list[Workload]:
 def rust_workloads() -> list[Workload]:
     alone = ("open 1", "populate")
     workloads = [replace(each, opening=("open 5", "populate")) for each in under_load(25)]
-    for role in "leader", "follower":
+    for role in get_args(Role):
         workloads += [replace(each, size=f"at the {role}", opening=alone, role=role) for each in one_at_a_time()]
     for count in (4 * factor for factor in FACTORS):
         workloads.append(Workload(LOCK, f"{count} contenders", "lock", count, (f"open {count}", "populate")))
@@ -197,7 +193,7 @@ def measure_comparison(run: Run, comparison: Comparison, clusters: dict[str, Clu
             clients = {}
             for side in sides:
                 cluster = clusters[side.system]
-                members = workloads[0].members(cluster)
+                members = cluster.members_for(workloads[0].role)
                 clients[side] = stack.enter_context(Client(comparison.program(), cluster, members, side.frontend))
                 for command in workloads[0].opening + side.opening:
                     clients[side].call(command)

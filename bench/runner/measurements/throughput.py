@@ -4,13 +4,12 @@ import argparse
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal
 
 from .. import programs
 from ..client import Client
-from ..cluster import Cluster, settle
+from ..cluster import Cluster, Role, settle
 from ..run import BenchmarkError, Columns, Figures, Run
-from ..systems import NAMES, Member, Quorate, all_systems
+from ..systems import NAMES, Quorate, all_systems
 from ..tables import PERFORMANCE, Row, Table
 from ..warm_up import SETTLE_SECONDS, warm_clusters, warm_up
 
@@ -23,13 +22,8 @@ class Workload:
     sessions: int
     callers: int
     # The role of the only member to use. By default, the sessions are spread over all.
-    role: Literal["leader", "follower"] | None = None
+    role: Role | None = None
     watchers: int = 0
-
-    def members(self, cluster: Cluster) -> list[Member]:
-        if self.role is None:
-            return cluster.members
-        return [cluster.leader()] if self.role == "leader" else cluster.followers()[:1]
 
     def open(self, run: Run, client: Client) -> None:
         client.call("open", self.sessions)
@@ -93,7 +87,7 @@ def compare(run: Run, clusters: dict[str, Cluster], workload: Workload) -> Colum
     with ExitStack() as stack:
         clients = {}
         for column, cluster in clusters.items():
-            client = stack.enter_context(Client(programs.rust(), cluster, workload.members(cluster)))
+            client = stack.enter_context(Client(programs.rust(), cluster, cluster.members_for(workload.role)))
             clients[column] = client
             workload.open(run, client)
             warm_up(run, client, workload.operation, workload.callers)
