@@ -186,7 +186,7 @@ impl ServiceView {
     fn tls_warning(&self) -> Option<&'static str> {
         if self.client.is_envoy {
             let uses_tls = || Transport::of_service(self) != Transport::Plaintext;
-            return (self.client.tls.trusts_nobody() && uses_tls()).then_some(
+            return (self.client.tls.rejects_all_certificates() && uses_tls()).then_some(
                 "calls to the TLS instances fail, because this Envoy has no CA; give it the node.metadata that \
                  --instance-ca prints, with --no-instance-name-check unless their certificates name SERVICE.NAMESPACE",
             );

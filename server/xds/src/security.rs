@@ -35,7 +35,7 @@ pub struct ClientTls {
 
 impl ClientTls {
     /// Returns whether an Envoy with these files can call no TLS instance.
-    pub fn trusts_nobody(&self) -> bool {
+    pub fn rejects_all_certificates(&self) -> bool {
         self.ca.is_none() && !self.skips_verification
     }
 }
@@ -146,7 +146,7 @@ fn envoy_context(tls: &ClientTls, names: &[PeerName]) -> xds::CommonTlsContext {
         ..Default::default()
     };
     xds::CommonTlsContext {
-        validation_context: tls.trusts_nobody().then(reject_all),
+        validation_context: tls.rejects_all_certificates().then(reject_all),
         // As a client, Envoy stops at TLS 1.2 by default.
         tls_params: Some(xds::TlsParameters {
             tls_maximum_protocol_version: xds::TlsProtocol::TlsV13.into(),
