@@ -75,6 +75,8 @@ impl Connection for Session {
 
 impl HeldLock for LockGuard {
     fn release(self: Box<Self>) -> ResponseFuture<()> {
-        Box::pin(async move { Ok(LockGuard::release(*self).await?) })
+        // Like ZooKeeper's client, this only queues the deletion of the node.
+        drop(self);
+        Box::pin(async { Ok(()) })
     }
 }
