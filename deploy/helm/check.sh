@@ -19,6 +19,10 @@ rejects() { [[ $(helm template quorate quorate --set "$1" 2>&1 >/dev/null) == *"
 rejects settings.member_id=1 'the chart sets this key'
 rejects tlssecret=tls tlssecret
 rejects backup.enable=true enable
+rejects networkPolicy.enabled=false settings.peer_tls
+helm template quorate quorate --set networkPolicy.enabled=false,settings.peer_tls=off >/dev/null
+# A flag would override the variable.
+[[ $(helm template quorate quorate --set 'extraEnv[0].name=QUORATE_PEER_TLS,extraEnv[0].value=required') != *--peer-tls=off* ]]
 rejects 'members={1}' allowFewerThanThree
 rejects backup.enabled=true,backup.keep=1month backup.keep
 helm template quorate quorate --set backup.keep=1month >/dev/null

@@ -13,13 +13,15 @@ read_pods() { via=$NAME-0 state[$NAME-0]=ready is_updated[$NAME-0]=true; }
 kubectl() { :; }
 admin() { :; }
 sleep() { :; }
+reaches_peer_port() { [[ ${IGNORES_POLICIES:-} ]]; }
 in_pod() { "${@:2}"; }
 stage_restore() { echo "staged"; mkdir "$restore.new"; }
 restart() { rmdir "$restore.new" && mv "$restore.pending" "$restore.done"; }
 authorize_backup() { ((++attempts > 1)) && echo "authorized"; }
 attempts=0
 END
-sed "s|/var/lib/quorate|$work/volume|g; /^repeat read_statefulset/i . '$work/stubs'" quorate/scripts/job.sh >"$work/job"
+sed "s|/var/lib/quorate|$work/volume|g; s|/dev/termination-log|/dev/null|; /^repeat read_statefulset/i . '$work/stubs'" \
+  quorate/scripts/job.sh >"$work/job"
 
 # job VALUES: runs the job with the variables that these values render.
 job() {
@@ -52,6 +54,9 @@ restores 0 restore.id=
 test ! -e "${record%.done}.new"
 
 [[ $(job backup.enabled=true) == *authorized* ]] || { echo "the job did not retry the backup's token"; exit 1; }
+
+[[ $(IGNORES_POLICIES=true job zookeeper=false) == *"is not enforced"* ]] || { echo "the peer port is open"; exit 1; }
+IGNORES_POLICIES=true job settings.peer_tls=off >/dev/null
 
 # With deny by default, the ZooKeeper sync may only read its path.
 cat >>"$work/stubs" <<END

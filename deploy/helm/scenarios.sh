@@ -161,7 +161,7 @@ certificates() {
 released() {
   step "upgrade in place, without closing an open cluster"
   unset QUORATE_AUTH
-  values=(--set=resources=null --set=settings.disk_reserve_mb=1 '--set=members={1,4,3}' '--set=founders={1,4,3}')
+  values=(--set=resources=null --set=settings.{disk_reserve_mb=1,peer_tls=off} '--set=members={1,4,3}' '--set=founders={1,4,3}')
   helm install quorate "${RELEASED_CHART:?}" "${values[@]}" --set image.tag=released,defaultAccess=allow >/dev/null
   helm upgrade quorate "$RELEASED_CHART" --reuse-values >/dev/null
   eventually "the release serves" quorate create /kept before
@@ -180,7 +180,7 @@ for namespace in "$@"; do
   kubectl create namespace "$namespace"
   kubectl config set-context --current --namespace "$namespace"
   kubectl create secret generic admin --from-literal password=password
-  values=(--set={adminSecret=admin,resources.requests.{cpu=150m,ephemeral-storage=1Mi},settings.disk_reserve_mb=1,job.timeoutSeconds=300})
+  values=(--set={adminSecret=admin,resources.requests.{cpu=150m,ephemeral-storage=1Mi},settings.{disk_reserve_mb=1,peer_tls=off},job.timeoutSeconds=300})
   case $namespace in
     helm | manifests) lifecycle ;;
     certificates | released) "$namespace" ;;

@@ -13,8 +13,6 @@ allowFewerThanThree: false
 # cluster_name defaults to the release name, and cannot be changed after installation.
 settings:
   admin_access: roles
-  # Only the NetworkPolicy protects the peer port. Set this to required if your network plugin enforces no policies.
-  peer_tls: "off"
 
 # Whether a new cluster's clients need a role for every path (deny), or only for paths that a role restricts (allow).
 # Change it later with `quorate policy set`.
@@ -35,7 +33,7 @@ service:
   annotations: {}
   dnsClusterIP: ""   # a fixed address for the Service of settings.dns_listen
 
-# Admits only members to the peer port.
+# Admits only members to the peer port. Unless you set settings.peer_tls, the job fails if that is not enforced.
 networkPolicy:
   enabled: true
   clientsFrom: []    # NetworkPolicy peers that may use the other ports; default: all

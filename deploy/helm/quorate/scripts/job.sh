@@ -214,6 +214,20 @@ converge() {
   for pod in "${pods[@]}"; do [[ ${state[$pod]} == ready ]] || blocked "$pod is ${state[$pod]}" || return; done
 }
 
+reaches_peer_port() { timeout 3 bash -c ': <>"/dev/tcp/$0/7401"' "${pods[0]}.$DOMAIN" 2>/dev/null; }
+
+# This pod is no member, so it reaches the peer port only if the network plugin ignores the NetworkPolicy.
+check_policy() {
+  [[ $RELIES_ON_POLICY ]] || return 0
+  # Some plugins apply a policy only seconds after a pod has started.
+  for _ in {1..10}; do
+    reaches_peer_port || return 0
+    sleep 2
+  done
+  fail "the NetworkPolicy is not enforced, so any pod can get all data from the peer port;" \
+    "set settings.peer_tls to required, or to off if you trust all pods"
+}
+
 # Stores a token with the role operator in the backup's Secret, unless that holds a valid one.
 authorize_backup() {
   local token tokens id
@@ -274,7 +288,10 @@ for pod in "${pods[@]}"; do
   output=$(POD_NAME=$pod bash -c "$START" start check "$@" 2>&1) || fail "no pod was restarted: $output"
 done
 grep '^warning: ' <<<"$output"
+# A running cluster fails before any pod restarts, and a new one as soon as it listens.
+check_policy
 repeat converge
+check_policy
 progress_at=$SECONDS restore=${restore:-$earlier_restore}
 # Record the restore on new volumes too, so that it is never repeated by accident.
 for pod in ${restore:+"${pods[@]}"}; do repeat in_pod "$pod" touch "$restore.done"; done

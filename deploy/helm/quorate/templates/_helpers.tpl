@@ -50,11 +50,20 @@ labels: {{- include "quorate.labels" (list (first .) "quorate" dict) | nindent 2
 {{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
 {{- end }}
 
+{{- /* Returns "true" if the values do not choose peer_tls, so that only the NetworkPolicy protects the peer port. */ -}}
+{{- define "quorate.reliesOnPolicy" -}}
+{{- if and (kindIs "invalid" (.Values.settings).peer_tls) (not (contains "\"QUORATE_PEER_TLS\"" (toJson .Values.extraEnv))) }}true{{ end }}
+{{- end }}
+
 {{- /* Returns the members' settings as a JSON object of strings. */ -}}
 {{- define "quorate.settings" -}}
 {{- $settings := dict "cluster_name" .Release.Name "client_listen" "0.0.0.0:7400" "peer_listen" "0.0.0.0:7401" "http_listen" "0.0.0.0:7480" }}
-{{- /* The values of an earlier chart lack this key, and a member does not start without it. */}}
+{{- if include "quorate.reliesOnPolicy" . }}
+{{- if not .Values.networkPolicy.enabled }}
+{{- fail "settings.peer_tls: without the NetworkPolicy, any pod can get all data; set it to required, or to off if you trust all pods" }}
+{{- end }}
 {{- $_ := set $settings "peer_tls" "off" }}
+{{- end }}
 {{- if ne (toString (.Values.settings).default_access) "deny" }}
 {{- $_ := set $settings "initial_default_access" ((.Values.settings).default_access | default .Values.defaultAccess | default "deny") }}
 {{- end }}

@@ -54,6 +54,7 @@ spec:
             - {name: REPLICAS, value: {{ include "quorate.replicas" . | quote }}}
             - {name: TIMEOUT, value: {{ int .Values.job.timeoutSeconds | quote }}}
             - {name: UPDATE_STRATEGY, value: {{ .Values.updateStrategy | default "" | quote }}}
+            - {name: RELIES_ON_POLICY, value: {{ include "quorate.reliesOnPolicy" . | quote }}}
             - {name: BACKUP_SECRET, value: "{{ if .Values.backup.enabled }}{{ $name }}-backup-token{{ end }}"}
             {{- if and (.Values.sync).enabled (not (.Values.sync).endpoints) }}
             - {name: SYNC_SOURCE, value: {{ quote .Values.sync.source }}}
