@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::State;
 use crate::access::accounts::{TOKENS, USERS};
 use crate::access::acl::{AclEntry, Identity};
+use crate::access::roles::{self, Line};
 use crate::cluster::version as cluster_version;
 use crate::cluster::{ClusterRecord, Indexes};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
@@ -111,6 +112,7 @@ impl State {
     pub fn keep_irreversible_changes(&mut self, later: &State) {
         let outdated_values = self.raise_counters(later);
         let mut operations = self.later_revocations(later);
+        operations.extend(self.later_withdrawals(later));
         operations.extend(outdated_values.into_iter().map(|slot| self.current_revision(slot)));
         let header = EntryHeader { time: self.time, entropy: [0; 16] };
         for operation in operations {
@@ -166,6 +168,24 @@ impl State {
             }
         };
         parents.flat_map(|parent| self.tree.children(parent, None)).filter_map(revocation).collect()
+    }
+
+    /// Returns the writes that take each role from the holders that the `later` state lacks. The rules stay, because a
+    /// path without one may be open.
+    fn later_withdrawals(&self, later: &State) -> Vec<Operation> {
+        let withdrawal = |slot: Slot| {
+            let path = self.tree.path(slot);
+            let data = self.tree.data_ref(slot)?;
+            let last = later.tree.lookup(&path).and_then(|last| later.tree.data_ref(last));
+            let last = Vec::from_iter(roles::lines(last.unwrap_or_default()).flatten());
+            let is_withdrawn = |line: Line| matches!(line, Line::Holder(_)) && !last.contains(&line);
+            let texts = data.split_inclusive(|byte| matches!(byte, b'\n' | b'\r'));
+            let kept =
+                Vec::from_iter(texts.filter(|text| !roles::lines(text).flatten().any(is_withdrawn))).concat();
+            (kept != data).then(|| Operation::SetData { path, data: Some(kept.into()), version: -1 })
+        };
+        let root = self.tree.lookup(roles::ROOT);
+        root.into_iter().flat_map(|root| self.tree.children(root, None)).filter_map(withdrawal).collect()
     }
 
     /// Returns the write that adds the configuration value in `slot` to its own history.

@@ -38,9 +38,12 @@ def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_
     admin, cli = member.superuser, member.cli
     kept, leaked = (Quorate(member.endpoints, f"token:{admin.run('token', 'create', name).strip()}") for name in "ab")
     admin.run("user", "add", "ann", stdin="leaked-password")
+    for holder in "x509:CN=kept", "x509:CN=revoked":
+        admin.run("role", "grant", "operator", holder)
     cli.run("create", "/queue", "intact")
     point = back_up(member, work / "backup")
     admin.run("token", "revoke", "b")
+    admin.run("role", "revoke", "operator", "x509:CN=revoked")
     admin.run("user", "passwd", "ann", stdin="another-password")
     version = cli("set", "/queue", "damaged")["stat"]["version"]
     numbered = cli.run("create", "--sequential", "/queue/")
@@ -48,6 +51,8 @@ def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_
 
     restore(member, work / "backup", f"--at={point}", *["--exact"] * is_exact)
     assert kept.run("get", "/queue") == "intact"
+    roles = admin.run("role", "list")
+    assert "CN=kept" in roles and ("CN=revoked" in roles) == is_exact
     for revoked in leaked, Quorate(member.endpoints, "user:ann:leaked-password"):
         assert (revoked.attempt("get", "/queue").returncode == 0) == is_exact
     assert (cli.run("create", "--sequential", "/queue/") == numbered) == is_exact
