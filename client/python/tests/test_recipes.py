@@ -121,6 +121,12 @@ def test_a_leader_s_job_fails_if_it_loses_another_lock(client: Client) -> None:
     pytest.raises(quorate.LockLostError, client.lead, "/leader", job)
 
 
+def test_a_consumer_that_cannot_acknowledge_gets_no_item(client: Client) -> None:
+    client.create("/jobs", acl=[quorate.Acl("world", "anyone", "cr")])
+    client.queue("/jobs").put(b"job")
+    pytest.raises(quorate.NoAuthError, client.queue("/jobs").receive, TIMEOUT)
+
+
 def test_a_waiting_consumer_gets_an_item_that_an_earlier_one_may_not_read(cluster: Cluster, name: str) -> None:
     async def main() -> None:
         member = cluster.endpoints[0]

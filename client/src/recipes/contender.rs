@@ -26,8 +26,8 @@ use quorate_core::tree::path::join;
 use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_core::watches::change::EventKind;
 
-use super::nearest;
 use super::resumable::Resumable;
+use super::{child_path, nearest};
 use crate::calls::{Children, Created, ListCall};
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists, rejected};
@@ -74,7 +74,7 @@ impl Contender {
     ) -> Result<Contender> {
         let client = client.attached().await?;
         let hold = client.session.hold(Holding::Guard);
-        let create = client.create(&join(parent, prefix), data).mode(CreateMode::EphemeralSequential);
+        let create = client.create(&child_path(parent, prefix)?, data).mode(CreateMode::EphemeralSequential);
         let created =
             PendingCreate { client: client.clone(), pending: Some(create.send()) }.await_created().await?;
         Ok(Contender {

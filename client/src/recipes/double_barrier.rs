@@ -57,7 +57,8 @@ impl DoubleBarrier {
     /// # Cancel safety
     /// If the future is dropped, this participant leaves the barrier.
     pub async fn enter(&self) -> Result<DoubleBarrierGuard> {
-        let (members, ready) = (join(&self.path, "members"), join(&self.path, "ready"));
+        let members = super::child_path(&self.path, "members")?;
+        let ready = join(&self.path, "ready");
         let member = Contender::join(&self.client, &members, Bytes::new()).await?;
         let client = &member.client().clone();
         loop {

@@ -46,3 +46,11 @@ pub use queue::{Item, Queue};
 pub use read_write_lock::{ReadGuard, ReadWriteLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use tree_cache::{CacheChange, CacheUpdate, CachedNode, TreeCache};
+
+/// Returns the path of a recipe's node. An empty `parent`, as from an unset variable, must not stand for the root.
+fn child_path(parent: &str, name: &str) -> crate::Result<String> {
+    if parent.is_empty() {
+        return Err(crate::Error::BadArguments("path: must not be empty".into()));
+    }
+    Ok(quorate_core::tree::path::join(parent, name))
+}

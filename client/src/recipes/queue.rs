@@ -71,7 +71,8 @@ impl Queue {
     /// # Cancel safety
     /// If the future is dropped, the item may or may not have been added.
     pub async fn put(&self, data: impl Into<Bytes>) -> Result<Zxid> {
-        let (prefix, data) = (join(&self.path, ITEM), data.into());
+        let prefix = super::child_path(&self.path, ITEM)?;
+        let data = data.into();
         loop {
             let create = self.client.create(&prefix, data.clone()).mode(CreateMode::PersistentSequential);
             match if_exists(create.await)? {
@@ -85,7 +86,7 @@ impl Queue {
     /// delivery is acknowledged.
     ///
     /// # Errors
-    /// `NoAuth` if the client may not read the queue, or create a child of its items. Also fails if the client's
+    /// `NoAuth` if the client may not read and delete the items, or create a child of them. Also fails if the client's
     /// [writes fail](Client) for a session timeout after an expiry.
     ///
     /// # Cancel safety

@@ -397,6 +397,18 @@ async fn the_next_waiter_takes_the_lock_without_a_request() {
     assert!(next.token() > held.token());
 }
 
+#[tokio::test]
+async fn an_empty_path_does_not_stand_for_the_root() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let outcomes = [
+        Lock::new(&client, "").acquire().await.map(drop),
+        Queue::new(&client, "").put("x").await.map(drop),
+        DoubleBarrier::new(&client, "", 1).enter().await.map(drop),
+    ];
+    assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(Error::BadArguments(_)))), "{outcomes:?}");
+}
+
 /// Creates a node with data `x` whose ACL denies reading.
 async fn create_unreadable(client: &Client, path: &str) {
     let delete_only = AclEntry { permissions: Permissions::DELETE, ..AclEntry::open()[0].clone() };

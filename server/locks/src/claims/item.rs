@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_core::access::acl::AclEntry;
+use quorate_core::access::acl::{self, AclEntry, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
 use quorate_core::operations::command::{Create, Operation};
@@ -106,6 +106,14 @@ impl<E: Extension> Keeper<E> {
         if !coordinator.view().cluster_version().lets_any_session_claim() {
             let detail = "work queues need cluster version 9; run `quorate cluster upgrade`";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
+        }
+        // An item has the open ACL, so a client that can never acknowledge it could keep it from all others.
+        let node = coordinator.view().with_state(|state| state.node_image(path));
+        if node.is_some_and(|node| !acl::permits(&node.acl, Permissions::DELETE, &self.identities)) {
+            return Err(Error::new(
+                ErrorKind::NoAuth,
+                format!("a consumer needs DELETE permission on {path}"),
+            ));
         }
         let queue = stream.locks.0.work_queues.get_or_create(path.into(), WorkQueue::default);
         let mut place: Option<Place> = None;
