@@ -9,10 +9,21 @@ use super::{Instance, Probe};
 use crate::codec::attributes;
 use crate::watches::change::{Change, Value};
 
+/// What a caller sees in place of a credential.
+const HIDDEN: &str = "(hidden by Quorate)";
+
 /// Returns whether `data` could be such a record. It is cheap enough for every read.
 pub(crate) fn may_be_in(data: &[u8]) -> bool {
-    let contains = |text: &[u8]| data.windows(text.len()).any(|window| window == text);
-    Instance::may_be_encoded_in(data) && (contains(b"\"headers\":") || contains(b"\"body\":"))
+    Instance::may_be_encoded_in(data) && (contains(data, "\"headers\":") || contains(data, "\"body\":"))
+}
+
+/// Returns whether `data`, as read from `path`, is a record without its credentials. Storing it would destroy them.
+pub fn are_removed_from(path: &str, data: &[u8]) -> bool {
+    path.starts_with(ROOT) && may_be_in(data) && contains(data, HIDDEN)
+}
+
+fn contains(data: &[u8], text: &str) -> bool {
+    data.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
 /// Returns whether the value of `change` could have such credentials.
@@ -27,8 +38,8 @@ pub(crate) fn removed_from(path: &str, data: &[u8]) -> Option<Bytes> {
     let mut checks = attributes::checks(&instance.metadata);
     for check in &mut checks {
         if let Probe::Http(http) = &mut check.probe {
-            http.headers.iter_mut().for_each(|(_, value)| value.clear());
-            http.body.clear();
+            let values = http.headers.iter_mut().map(|(_, value)| value).chain([&mut http.body]);
+            values.filter(|value| !value.is_empty()).for_each(|value| *value = HIDDEN.into());
         }
     }
     attributes::set_checks(&mut instance.metadata, &checks);

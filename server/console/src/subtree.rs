@@ -203,7 +203,7 @@ impl User {
         let stored = self.principal.coordinator().view().with_state(|state| state.node_image(path));
         image.kind =
             stored.filter(|stored| stored.czxid == stat.czxid).map_or(image.kind, |stored| stored.kind);
-        Ok((Node::exact(image), stat.num_children > 0))
+        Ok((Node { has_kind: true, ..Node::without_kind(image) }, stat.num_children > 0))
     }
 }
 

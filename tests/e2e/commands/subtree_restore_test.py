@@ -78,9 +78,39 @@ def test_an_unprivileged_restore_checks_permissions_first_and_says_what_it_loses
     assert "/role/b: " in cli.denial(*restore, "/role")
     cli.expect(3, "get", "/acl")
     assert cli.run("get", "/role/a") == "changed"
-    printed = cli.expect(0, *restore, "/open")
-    assert "role admin" in printed and "sequence counters" in printed
+    assert "sequence counters" in cli.expect(4, *restore, "/open")
+    assert "role admin" in cli.expect(0, *restore, "/open", "--force")
     cli("get", "/open/job-0000000007")
+
+
+def test_a_copy_needs_a_confirmation_only_for_a_queue_with_a_gap(member: Cluster) -> None:
+    cli = member.cli
+    member.superuser("role", "grant", "admin", "digest:root:secret")
+    first, _ = (cli("create", "--parents", "--sequential", "/queue/job-")["path"] for _ in range(2))
+    cli("create", "/queue/report-1800000000")
+    cli.run("cp", "/queue", "/whole")
+    cli("delete", first)
+    cli("delete", "/queue/report-1800000000")
+    assert "/gap" in cli.expect(4, "cp", "/queue", "/gap")
+    member.superuser.run("cp", "/queue", "/gap")
+
+
+def test_no_copy_widens_an_acl_without_a_confirmation(member: Cluster, other: Cluster, work: Path) -> None:
+    admin = member.superuser
+    for cluster in member, other:
+        cluster.cli("create", "/app")
+    admin.run(*JOB, work)
+    for caller, copy in (
+        (admin, ("backup", "restore", "--from", work, "--subtree=/app")),
+        (admin, ("import", "zookeeper", "--from", *other.addresses("zookeeper"), "--path=/app")),
+        (other.cli, ("export", "zookeeper", "--to", *member.addresses("zookeeper"), "--path=/app", "--zookeeper-auth", ANN)),
+    ):
+        Quorate(member.endpoints, ANN)("acl", "set", "/app", "auth::cdrwa")
+        assert "grants permissions" in caller.expect(0, *copy, "--dry-run")
+        caller.expect(4, *copy)
+        member.cli.denial("get", "/app")
+        caller.run(*copy, "--force")
+        member.cli("get", "/app")
 
 
 def test_restoring_the_root_leaves_revoked_access_revoked(member: Cluster, work: Path) -> None:
@@ -135,8 +165,9 @@ def test_a_team_copies_its_subtree_without_reading_the_ancestors(member: Cluster
     home.denial("get", "/apps")
 
     other.cli("create", "/apps")
+    assert "roles protect" in home.expect(4, "export", "zookeeper", "--to", remote, *subtree)
     for caller, outwards in (
-        (home, ("export", "zookeeper", "--to", remote, *subtree)),
+        (home, ("export", "zookeeper", "--to", remote, *subtree, "--force")),
         (away, ("import", "zookeeper", "--from", frontend, *subtree, "--force")),
     ):
         other.cli("delete", "-r", "/apps")

@@ -64,7 +64,7 @@ def save(site: Site, other: Site, top: str) -> dict[str, list[object] | bytes]:
     site.admin.run("snapshot", "save", snapshot)
     site.team.run("export", "file", file, "--path", top)
     site.team.run("cp", top, copy)
-    site.team.run("export", "zookeeper", "--to", other.zookeeper, *remote)
+    site.team.run("export", "zookeeper", "--to", other.zookeeper, *remote, "--force")
     return {
         "backup restore --subtree": ["backup", "restore", "--from", backup, "--subtree", top, "--delete"],
         "cp from a snapshot": ["cp", f"@{snapshot}", top, "--delete"],

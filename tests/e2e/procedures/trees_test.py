@@ -12,7 +12,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 from .operators import PASSWORD, Caller, Site
 
 pytestmark = pytest.mark.cluster(kind=Site)
-NAMES = ["a", "a-b", "a b", "a0", 'ü"\\', "<b>", "n-0000000003"]
+NAMES = ["a", "a-b", "a b", "a0", 'ü"\\', "<b>", "n-0000000000"]
 VALUES = [None, b"", b"text", "ü\r\n\u2028".encode(), b"\xff\0", b"x" * 70_000]
 # The console logs in with a token, so each private ACL also admits the tokens.
 OWNERS = [make_digest_acl(*PASSWORD.split(":"), all=True), *(make_acl("token", name, all=True) for name in ("db", "root"))]
@@ -53,20 +53,20 @@ def paths_of(caller: Caller, other: Site, top: str) -> dict[str, Callable[..., o
     cluster.admin.run("snapshot", "save", snapshot)
     caller.run("export", "file", file, "--path", top)
     caller.run("cp", top, f"{top}-copy")
-    caller.run("export", "zookeeper", "--to", other.zookeeper, *remote)
+    caller.run("export", "zookeeper", "--to", other.zookeeper, *remote, "--force")
     download = caller.console("GET", f"path={top}")
     for saved in (f"@{file}", f"@{snapshot}", f"{top}-copy"):
         assert caller.run("diff", top, saved).stdout == ""
     # Only an admin's import keeps the counters.
     import_zookeeper = ["import", "zookeeper", "--from", other.zookeeper, *remote]
     return {
-        "restore": lambda *_: caller.run("backup", "restore", "--from", backup, "--subtree", top, "--delete"),
+        "restore": lambda *force: caller.run("backup", "restore", "--from", backup, "--subtree", top, "--delete", *force),
         "snapshot": lambda *force: caller.run("cp", f"@{snapshot}", top, "--delete", *force),
         "file": lambda *force: caller.run("import", "file", file, "--path", top, "--delete", *force),
         "cp": lambda *force: caller.run("cp", f"{top}-copy", top, "--delete", *force),
         "console": lambda *_: caller.console("POST", f"path={top}", download),
         "import zookeeper": lambda *force: caller.run(*import_zookeeper, *(force if caller is cluster.admin else ["--force"])),
-        "export zookeeper": lambda *_: other.team.run("export", "zookeeper", "--to", cluster.zookeeper, *remote),
+        "export zookeeper": lambda *_: other.team.run("export", "zookeeper", "--to", cluster.zookeeper, *remote, "--force"),
     }
 
 

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use quorate_core::access::acl::AclEntry;
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
+use quorate_core::registry::check_secrets;
 use quorate_core::tree::znode::LOCK_TTL_MS;
 
 /// A node, and which parts of it are known.
@@ -27,12 +28,16 @@ pub struct Node {
 impl Node {
     /// Wraps a node that is known completely.
     pub fn exact(image: NodeImage) -> Node {
-        Node { has_kind: true, ..Node::without_kind(image) }
+        Node { image, has_data: true, has_acl: true, has_kind: true, has_counters: true, ..Node::default() }
     }
 
-    /// Wraps what a client can read of a node.
+    /// Wraps what a client can read of a node. A value of which it sees only a part counts as denied.
     pub fn without_kind(image: NodeImage) -> Node {
-        Node { image, has_data: true, has_acl: true, has_counters: true, ..Node::default() }
+        let data = image.data.as_deref().unwrap_or_default();
+        if !image.kind.is_ephemeral() && check_secrets::are_removed_from(&image.path, data) {
+            return Node::denied(image.path);
+        }
+        Node { has_kind: false, ..Node::exact(image) }
     }
 
     /// Stands for a node that the caller may not read.

@@ -118,24 +118,34 @@ pub struct Plan {
 impl Plan {
     /// Returns what the copy cannot keep, apart from counters and kinds that its source or its writer lacks.
     pub fn warnings(&self) -> Vec<Warning<'_>> {
-        let mut warnings = self.harms();
+        let mut warnings = self.harms(false);
         warnings.extend(self.losses());
         warnings
     }
 
     /// Returns those of the warnings that a caller must confirm, because they affect other clients.
-    pub fn harms(&self) -> Vec<Warning<'_>> {
-        Warning::select([
+    pub fn harms(&self, is_restore: bool) -> Vec<Warning<'_>> {
+        let mut harms = Warning::select([
             (
                 &self.opened,
                 "the source's ACL of these nodes grants permissions that their ACL in the target denies",
             ),
             (
+                &self.queues,
+                "only an admin's copy keeps sequence counters, so new sequential children of these nodes would precede \
+                 the copied ones, or collide with them",
+            ),
+        ]);
+        let others = Warning::select([
+            (
                 &self.placeholders,
                 "these ancestors cannot be read in the source, so they are created empty and with an open ACL",
             ),
             (&self.over_quota, "the copy exceeds these quotas, so clients cannot add anything afterwards"),
-        ])
+        ]);
+        // A restore brings back what was there, whatever the quota. It must not bring back access that was withdrawn.
+        harms.extend(others.into_iter().filter(|_| !is_restore));
+        harms
     }
 
     fn losses(&self) -> Vec<Warning<'_>> {
@@ -152,17 +162,11 @@ impl Plan {
             ),
             (
                 &self.without_acl,
-                "the file has no ACLs for these nodes: an existing node keeps its ACL, a new Consul key gets its \
-                 parent's, and any other new node is open to every client",
+                "the file has no ACLs for these nodes: an existing node keeps its ACL, and a new one gets its parent's",
             ),
             (
                 &self.other_kind,
                 "these nodes keep the kind that they have in the target, because only a bulk write can change it",
-            ),
-            (
-                &self.queues,
-                "sequence counters are not copied, so new sequential children of these nodes may collide with the \
-                 names of copied children",
             ),
             (
                 &self.checked,

@@ -51,8 +51,9 @@ struct Frame {
     has_extra_child: bool,
     /// Whether the target's versions are higher than the source's, and whether its counters for children are.
     is_raised: (bool, bool),
-    /// Whether the node is listed as the parent of sequential nodes.
-    is_queue: bool,
+    /// The number of children that are created, and the highest sequence number in their names.
+    created_children: u32,
+    sequence_max: Option<u32>,
     /// Whether nothing is written in this subtree.
     is_skipped: bool,
     /// Whether the target's node is unreadable, which is a problem only once the source has a descendant.
@@ -307,7 +308,6 @@ impl<'a, E: Failure> Planner<'a, E> {
             self.plan.nodes += 1;
             self.hash(&node.image, frame.live.as_ref().map(|live| &live.image));
         }
-        self.check_queue(path);
         match frame.live.clone() {
             Some(live) => self.update(frame, node, live),
             None => {
@@ -326,7 +326,10 @@ impl<'a, E: Failure> Planner<'a, E> {
         let image = &mut node.image;
         let Some(Node { image: live, .. }) = live else {
             if !node.has_acl {
-                let inherits = is_key(&image.path) || key_with(&image.path, META).is_some();
+                // The open ACL would publish a value that was added below a private node.
+                let inherits = matches!(self.options.origin, Origin::File)
+                    || is_key(&image.path)
+                    || key_with(&image.path, META).is_some();
                 let above = self.frames.last().and_then(Frame::written).filter(|_| inherits);
                 image.acl = above.map_or_else(AclEntry::open, |above| above.image.acl.clone());
             }
@@ -359,6 +362,16 @@ impl<'a, E: Failure> Planner<'a, E> {
     }
 
     fn create(&mut self, frame: &mut Frame, node: Node) {
+        if is_masked(&node.image.acl) {
+            frame.is_skipped = true;
+            let detail =
+                "it has no ACL, and reading the password digests in its parent's requires ADMIN permission";
+            return self.reject(&frame.path, node.line, Error::new(ErrorKind::NoAuth, detail));
+        }
+        if let Some(above) = self.frames.last_mut() {
+            above.created_children += 1;
+            above.sequence_max = above.sequence_max.max(sequence_number(&frame.path));
+        }
         let above = self.frames.last();
         // A parent whose counters come from the source accounts for this child already.
         let is_counted = above.is_some_and(|above| {
@@ -413,6 +426,7 @@ impl<'a, E: Failure> Planner<'a, E> {
     /// Finishes the innermost node, whose descendants have all been visited.
     fn leave(&mut self) {
         let Some(mut frame) = self.frames.pop() else { return };
+        self.check_queue(&frame);
         let Some(live) = frame.live.take() else {
             if let Some(above) = self.frames.last_mut().filter(|_| frame.copy.is_some()) {
                 above.keeps = above.keeps.max(Keeps::Descendant);
@@ -555,15 +569,14 @@ impl<'a, E: Failure> Planner<'a, E> {
         }
     }
 
-    /// Lists the parent of a node with a sequence number, unless the parent's counter is copied.
-    fn check_queue(&mut self, path: &str) {
-        let is_numbered = path.bytes().rev().take_while(u8::is_ascii_digit).count() >= 10;
-        let is_bulk = self.is_bulk();
-        if let Some(above) = self.frames.last_mut().filter(|above| is_numbered && !above.is_queue)
-            && !(is_bulk && above.copy.as_ref().is_none_or(|above| above.has_counters))
-        {
-            above.is_queue = true;
-            self.plan.queues.push(&above.path);
+    /// Lists a node whose sequence counter would not pass the numbers of its copied children.
+    fn check_queue(&mut self, frame: &Frame) {
+        let lacks_counter = frame.copy.as_ref().is_some_and(|copy| !(self.is_bulk() && copy.has_counters));
+        let before = frame.live.as_ref().map_or(0, |live| live.image.sequence.cast_unsigned());
+        let counter = before.saturating_add(frame.created_children);
+        // The revisions of a configuration value are numbered by its version.
+        if lacks_counter && frame.sequence_max >= Some(counter) && !is_within(&frame.path, "/quorate") {
+            self.plan.queues.push(&frame.path);
         }
     }
 
@@ -590,6 +603,12 @@ impl<'a, E: Failure> Planner<'a, E> {
             }
         }
     }
+}
+
+/// Returns the number at the end of a sequential node's name. Its leading zero tells it from a time in seconds.
+fn sequence_number(path: &str) -> Option<u32> {
+    let digits = &path[path.trim_end_matches(|last: char| last.is_ascii_digit()).len()..];
+    digits.parse().ok().filter(|_| digits.len() == 10 && digits.starts_with('0'))
 }
 
 /// Returns whether the node at `path` stores a service's number of shards, and has their locks below it.

@@ -441,7 +441,7 @@ fn a_released_file_keeps_acls_kinds_and_null_data_and_warns() {
     );
     let [app, new] = &cluster.images("/app")[..] else { panic!("two nodes") };
     assert_eq!((&app.data, &app.acl, app.kind, app.sequence), (&None, &acl(PRIVATE), NodeKind::Container, 1));
-    assert!(new.czxid > app.czxid && new.acl == acl(OPEN));
+    assert!(new.czxid > app.czxid && new.acl == acl(PRIVATE));
 }
 
 #[test]

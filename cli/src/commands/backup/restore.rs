@@ -53,10 +53,10 @@ pub struct RestoreArguments {
     /// With --subtree, check permissions and list what would be written, without writing anything.
     #[arg(long, requires = "subtree", conflicts_with_all = ["data_dir", "snapshot"])]
     dry_run: bool,
-    /// Also undo later revocations of tokens and passwords, and let sequence numbers and versions repeat.
+    /// Also undo later revocations of tokens, passwords and roles, and let sequence numbers and versions repeat.
     #[arg(long, requires = "at", conflicts_with = "subtree")]
     exact: bool,
-    /// With --subtree, restore although the backup is of another cluster.
+    /// With --subtree, restore another cluster's backup, a wider ACL, or a queue without its counter.
     #[arg(long, requires = "subtree")]
     force: bool,
     #[command(flatten)]

@@ -32,7 +32,7 @@ pub struct CpArguments {
     /// List what would be written and what cannot be copied, without writing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Copy although that opens nodes to more clients, exceeds a quota, or deletes roles or links.
+    /// Copy although that opens nodes to more clients, reorders a queue, exceeds a quota, or deletes roles or links.
     #[arg(long)]
     force: bool,
     /// Has no effect, because descendants are always copied.
@@ -60,7 +60,7 @@ pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
     }
     let outcome = super::run(context.output, &options, async |progress| {
         let source = source.open(from.as_mut().unwrap_or(context), path).await?;
-        if !force
+        if !(force || dry_run)
             && let Some(secret) = protected_root(&source, from.as_mut().unwrap_or(context)).await?
             && openness(to.as_mut().unwrap_or(context), path).await?.is_public
         {
@@ -91,7 +91,7 @@ async fn protected_root(source: &Location, context: &mut Context) -> Outcome<Opt
     Ok((!is_public).then(|| path.clone()))
 }
 
-async fn openness(context: &mut Context, path: &str) -> Outcome<v1::CheckAccessResponse> {
+pub(super) async fn openness(context: &mut Context, path: &str) -> Outcome<v1::CheckAccessResponse> {
     let request = v1::CheckAccessRequest { identity: None, path: path.into(), caller: true };
     context.api.call(Call::Read, AccessClient::check_access, &request).await
 }

@@ -50,7 +50,7 @@ pub enum ImportCommand {
         /// List what would be written and what cannot be copied, without writing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Copy although that opens nodes to more clients, exceeds a quota, or deletes roles or links.
+        /// Copy although that opens nodes to more clients, reorders a queue, exceeds a quota, or deletes roles or links.
         #[arg(long)]
         force: bool,
     },
@@ -185,6 +185,12 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
     }
     let MirrorArguments { path, delete, dry_run, force, security } = *arguments;
     let options = CopyOptions { force, ..options("--path", path, delete, dry_run)? };
+    let path = context.api.path(&options.path);
+    if !force && !dry_run && !cp::openness(context, &path).await?.is_subtree_public {
+        return Err(Failure::harm(format!(
+            "roles protect nodes in {path}, but they are not copied, so only ACLs would protect the copy"
+        )));
+    }
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::export(source, &target, &options, progress).await?)
@@ -229,7 +235,8 @@ pub async fn write_subtree(
     dry_run: bool,
     force: bool,
 ) -> Outcome {
-    let options = options("--subtree", context.chroot.to_server_path(&path), delete, dry_run)?;
+    let path = context.chroot.to_server_path(&path);
+    let options = CopyOptions { force, ..options("--subtree", path, delete, dry_run)? };
     check_origin(context, origin, force || dry_run).await?;
     run(context.output, &options, async |progress| {
         Ok(mirror::restore(state, &connect(context).await?, &options, progress).await?)

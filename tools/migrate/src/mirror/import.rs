@@ -22,6 +22,7 @@ use quorate_subtree::{
 use super::bulk::Bulk;
 use super::connection::Connection;
 use super::follow::{self, PendingChanges};
+use super::job::reject_harm;
 use super::outcome::{self, Copied, Summary};
 use super::progress::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, Steps};
 use super::system_nodes;
@@ -95,6 +96,7 @@ impl Import<'_> {
         // Set the watch before reading, so that no change is missed.
         let changes = if self.options.follow { Some(self.watch().await?) } else { None };
         let first = self.compare(progress, report).await?;
+        reject_harm(&first.plan, self.options, false)?;
         announce(report, &first, &self.scope);
         self.warn_of_system_nodes(progress).await;
         if self.options.dry_run {

@@ -45,10 +45,7 @@ impl<'a> Job<'a> {
         let mut source = WithHistory::read(self.source, self.bulk, top, since).await?;
         let mut plan = self.copier(&source, &options, &steps).check().await?;
         outcome::reject(report, &plan.problems, self.hint())?;
-        // A restore is meant to bring back what was there, whatever has changed since.
-        if self.restore_point.is_none() && !given.force {
-            reject_harm(&plan, given)?;
-        }
+        reject_harm(&plan, given, self.restore_point.is_some())?;
         // The summary counts them.
         progress.copied.ephemerals = std::mem::take(&mut plan.ephemerals).count;
         plan.warnings().into_iter().for_each(|warning| outcome::warn(report, warning));
@@ -101,11 +98,14 @@ impl<'a> Job<'a> {
     }
 }
 
-/// Fails if the copy would do more than put the source's nodes in place.
-fn reject_harm(plan: &Plan, given: &CopyOptions) -> Result {
-    let harm = match plan.harms().first() {
+/// Fails if the copy would do more than put the source's nodes in place, and that is not confirmed.
+pub(super) fn reject_harm(plan: &Plan, given: &CopyOptions, is_restore: bool) -> Result {
+    if given.force || given.dry_run {
+        return Ok(());
+    }
+    let harm = match plan.harms(is_restore).first() {
         Some(harm) => outcome::describe(harm.heading, harm.paths),
-        None if plan.deleted > 0 && roles::is_admin_only(&given.path) => {
+        None if !is_restore && plan.deleted > 0 && roles::is_admin_only(&given.path) => {
             format!("the copy deletes {} of the nodes in {}, which define access", plan.deleted, given.path)
         }
         None => return Ok(()),

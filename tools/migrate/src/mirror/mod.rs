@@ -106,7 +106,6 @@ pub async fn export(
     progress.report.note(&format!(
         "ZooKeeper's protocol cannot set metadata, so containers and TTL nodes become persistent, {COUNTERS_LOST}"
     ));
-    warn_of_roles(&source, progress).await?;
     warn_of_left_out(&source, top, progress).await;
     let (writer, tree) = (Ensemble(target, top), Walk(Ensemble(target, top)));
     let job = Job {
@@ -118,8 +117,7 @@ pub async fn export(
         restore_point: None,
         is_source_live: true,
     };
-    // The ensemble is a mirror, whose ACLs are meant to follow the cluster's.
-    job.run(&CopyOptions { force: true, ..options.clone() }, progress).await
+    job.run(options, progress).await
 }
 
 /// Copies a subtree from `state`, which was restored from a backup.
@@ -196,16 +194,6 @@ fn warn_of_counters(target: &Connection, progress: &Progress<'_>) {
     if let Connection::Plain(_) = target {
         progress.report.warn(&format!("{NEEDS_ADMIN}; {COUNTERS_LOST}"));
     }
-}
-
-/// Warns if roles may protect the source's nodes. Most callers can only see whether there are any.
-async fn warn_of_roles(source: &dyn Tree<Error>, progress: &Progress<'_>) -> Result {
-    if source.node(roles::ROOT).await?.is_some() {
-        progress
-            .report
-            .warn("roles are not copied: only ACLs and the target's own rules protect the copied nodes");
-    }
-    Ok(())
 }
 
 /// Warns of the subtrees within `top` that a copy leaves out.
