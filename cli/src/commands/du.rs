@@ -1,11 +1,12 @@
 //! `quorate du`: lists the largest subtrees.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use quorate_core::tree::path::is_within;
+use quorate_core::error::ErrorKind;
+use quorate_core::tree::path::{is_within, parent};
 use quorate_core::tree::znode::memory_of;
 use quorate_migrate::mirror::Connection;
 use serde::Serialize;
@@ -16,7 +17,7 @@ use crate::output::human::size;
 use crate::output::listing::Listing;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_node_path;
-use crate::walk::Walk;
+use crate::walk::{Page, Walk};
 
 /// List the largest subtrees of a node, by the memory that they take in a member.
 ///
@@ -85,6 +86,16 @@ impl Tally<'_> {
     }
 }
 
+/// Returns whether a listing omits children, as it does those that lead only to other teams' nodes. A walk cannot tell
+/// these from children that were deleted meanwhile, but one page is read atomically.
+async fn has_hidden_children(context: &mut Context, path: &str) -> Outcome<bool> {
+    match Page::read(context, path, None, false).await {
+        Ok(page) => Ok(page.next.is_none() && page.children.len() < page.stat.num_children as usize),
+        Err(failure) if failure.is(ErrorKind::NoNode) => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
 pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
     let (top, listing) = (&arguments.path, Listing::new(context.output));
     let mut tally = Tally { arguments: &arguments, open: Vec::new(), largest: BTreeSet::new(), omitted: 0 };
@@ -101,23 +112,27 @@ pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
     if tally.open.is_empty() {
         let mut walk = Walk::start(context, top, usize::MAX, false).await?;
         tally.add(top, walk.start.0.data_length.unsigned_abs().into());
-        // A listing omits the children that lead only to other teams' nodes.
-        let mut unlisted = i64::from(walk.start.0.num_children);
+        // The nodes with children that the walk has not reached.
+        let mut unlisted = BTreeMap::from([(top.clone(), walk.start.0.num_children)]);
         while let Some(visit) = walk.next(context).await? {
             listing.advance();
             tally.add(&visit.path, visit.node.stat.map_or(0, |stat| stat.data_length.unsigned_abs().into()));
-            unlisted -= 1;
+            if let Some((path, count @ 2..)) = unlisted.remove_entry(parent(&visit.path)) {
+                unlisted.insert(path, count - 1);
+            }
             if visit.is_denied {
                 listing.omit_denied(&visit.path);
-            } else {
-                unlisted += i64::from(visit.children());
+            } else if visit.children() > 0 {
+                unlisted.insert(visit.path.clone(), visit.children());
             }
         }
-        if unlisted > 0 {
-            listing.omit(
-                DENIED,
-                "some nodes were deleted meanwhile, or are hidden from you; the role admin sees all",
-            );
+        for path in unlisted.keys() {
+            if has_hidden_children(context, path).await? {
+                listing.omit(
+                    DENIED,
+                    &format!("children of {path} are hidden from you; the role admin sees all"),
+                );
+            }
         }
     }
     drop(listing);

@@ -402,7 +402,7 @@ fn with_permission_hint(failure: Failure) -> Failure {
     }
 }
 
-fn is_rule_for(line: &Line, scope: &str) -> bool {
+pub(super) fn is_rule_for(line: &Line, scope: &str) -> bool {
     matches!(line, Line::Allows { path, .. } if path == scope)
 }
 

@@ -125,6 +125,7 @@ async fn run_line(
     }
     match words.first().map(String::as_str) {
         None => return Ok(Next::Continue),
+        Some("exit") if words[1..] == ["0"] => return Ok(Next::End),
         Some(name @ ("exit" | "quit" | "pwd")) if words.len() > 1 => {
             return Err(Failure::usage(format!("{name} takes no argument")));
         }

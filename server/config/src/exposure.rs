@@ -36,8 +36,7 @@ impl Settings {
                 && !self.denies_by_default()
                 && !is_from_zoo_cfg,
             closes_grpc_port: self.grpc_clients.is_none() && !self.accepts_grpc_clients(),
-            has_default_admin_access: self.admin_access.is_none()
-                && self.default_access != Some(DefaultAccess::Deny),
+            has_default_admin_access: self.admin_access.is_none(),
         }
     }
 

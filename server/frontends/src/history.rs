@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{self, Identity, Permissions};
+use quorate_core::access::roles::is_admin_only;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::tree::path::is_within;
 use quorate_core::watches::change::{Change, Value};
@@ -64,7 +65,8 @@ pub async fn read_since(
                 if may_read && state.hides_value_of(&change, identities) {
                     change.value = Value::NotKept;
                 }
-                page.has_denied |= !may_read;
+                // Roles and links hold no client's data, and nearly every history of the root would lack them.
+                page.has_denied |= !may_read && (is_admin_only(query.path) || !is_admin_only(&change.path));
                 page.changes.extend(may_read.then_some(change));
             }
         });

@@ -163,14 +163,17 @@ def test_an_unset_variable_in_a_chroot_or_a_script_deletes_nothing(cluster: Clus
 
     assert [delete_within(chroot) for chroot in ("/rented/", "/", "/rented/a")] == [USAGE, USAGE, 0]
     assert cluster.cli.attempt("shell", stdin="cd /rented/\ndelete -r .\n").returncode == USAGE
-    assert cluster.cli.run("shell", stdin="cd /rented/b\nget node\n").strip() == "1"
+    assert cluster.cli.run("shell", stdin="cd /rented/b\nget node\nexit 0\nget node\n").strip() == "1"
 
 
 def test_only_unreadable_data_makes_a_listing_of_the_root_fail(member: Cluster) -> None:
     member.superuser.run("role", "grant", "reader", "ip:10.0.0.1")
-    member.cli.run("tree", "/")
+    commands = ["tree", "/"], ["history", "--recursive", "/"]
+    for command in commands:
+        member.cli.run(*command)
     member.cli.run(ANN, "create", "/private", "--acl=auth::cdrwa")
-    member.cli.expect(DENIED, "tree", "/")
+    for command in commands:
+        member.cli.expect(DENIED, *command)
 
 
 def test_a_loop_over_a_file_can_create_empty_nodes(cluster: Cluster, work: Path) -> None:

@@ -102,6 +102,25 @@ def test_adding_a_member_to_a_team_changes_no_rule(member: Cluster) -> None:
     pay.denial("create", "/apps/pay/a")
 
 
+def test_a_place_that_is_only_in_the_budget_gets_its_rule(member: Cluster) -> None:
+    pay, _ = create_team(member, "pay")
+    member.superuser.run("team", "set", "pay", "--add-path=/data")
+    member.superuser.run("team", "create", "pay", "--path=/data")
+    pay.run("create", "/data/key", SECRET)
+    member.cli.denial("get", "/data/key")
+
+
+def test_du_fails_for_hidden_children_and_not_for_deleted_ones(member: Cluster) -> None:
+    (pay, _), _ = create_team(member, "pay"), create_team(member, "shop")
+    member.superuser.run("policy", "set", "--default-access=deny")
+    assert "/apps" in pay.denial("du", "/")
+    with subprocess.Popen([*pay.command, "shell"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as writer:
+        writer.stdin.write(b"create /apps/pay/a\ndelete /apps/pay/a\n" * 1000)
+        writer.stdin.close()
+        while writer.poll() is None:
+            pay.run("du", "/apps/pay")
+
+
 def test_only_a_confirmation_opens_a_teams_data(member: Cluster) -> None:
     pay, _ = create_team(member, "pay")
     pay.run("create", "/apps/pay/key", SECRET)
@@ -170,6 +189,10 @@ def test_callers_cannot_read_a_checks_headers(member: Cluster) -> None:
     assert SECRET in pay.run("get", node)
     for command in ["get", node], ["history", node], ["--output=json", "service", "show", "pay/ledger"]:
         assert SECRET not in shop.run(*command)
+    # An import of the caller's copy would destroy the header.
+    export = ["export", "file", "-", "--path=/quorate/registry/pay/ledger"]
+    assert node in shop.denial(*export)
+    pay.run(*export)
 
 
 def test_an_admin_sees_the_health_of_a_teams_checks_but_not_their_definitions(member: Cluster) -> None:

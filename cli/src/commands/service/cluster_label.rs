@@ -8,8 +8,11 @@ use crate::failure::{Failure, Outcome};
 /// Fails if the label is another cluster's name in config.toml, unless an option says where to register.
 pub(super) fn check(context: &Context, label: &str) -> Outcome {
     let target = context.cluster_label();
-    let names_another =
-        !label.is_empty() && label != target && matches!(NamedCluster::load(Some(label)), Ok(Some(_)));
+    let is_another =
+        |(named, _): (NamedCluster, _)| !named.endpoints.iter().any(|endpoint| endpoint == target);
+    let names_another = !label.is_empty()
+        && label != target
+        && NamedCluster::load(Some(label)).is_ok_and(|named| named.is_some_and(is_another));
     if !names_another || context.is_cluster_chosen() {
         return Ok(());
     }

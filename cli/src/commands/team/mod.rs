@@ -19,7 +19,7 @@ use self::budget::{places_by_team, set_limits};
 use super::create::{create, create_parents};
 use super::policy::denies_by_default;
 use super::quota::{Amount, amount};
-use super::role::{add_lines, identity};
+use super::role::{add_lines, identity, is_rule_for, lines_of};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
@@ -264,8 +264,9 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
             Err(failure) => return Err(failure),
         }
     }
-    // An admin may have changed the rules on what the team already owns.
-    let new_places = places.iter().filter(|place| !owned.iter().flatten().any(|owned| owned == *place));
+    // An admin may have narrowed a rule of the team. A place without any would be open to every client.
+    let lines = lines_of(context, &name).await?;
+    let new_places = places.iter().filter(|place| !lines.iter().any(|line| is_rule_for(line, place)));
     let rules = new_places.map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
     add_lines(context, &name, &Vec::from_iter(rules)).await?;
     let mut limits = limits.given();

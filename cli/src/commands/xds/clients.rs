@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::api::MemberClient;
 use crate::commands::cluster::health::STATUS_TIMEOUT;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Outcome, UNAVAILABLE};
 use crate::output::table::{Cell, Table};
 
 #[derive(Debug, Serialize)]
@@ -77,6 +77,10 @@ pub async fn list(context: &mut Context) -> Outcome<ClientsJson> {
 
 pub(super) async fn run(context: &mut Context) -> Outcome {
     let document = list(context).await?;
+    for member in &document.silent {
+        let text = format!("member {member} is not included: it does not respond, or denies access");
+        context.output.omit(UNAVAILABLE, &text);
+    }
     context.output.show(&document, |style| {
         let mut table = Table::new(&["NODE", "PROGRAM", "ADDRESS", "MEMBER", "CONNECTED", "LAST ACK"]);
         let mut further = String::new();
@@ -108,12 +112,6 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 ));
                 further.push('\n');
             }
-        }
-        for member in &document.silent {
-            further += &style.warn(&format!(
-                "member {member} does not respond or denies access, so its xDS clients are not listed"
-            ));
-            further.push('\n');
         }
         format!("{}{further}", table.render(style))
     })
