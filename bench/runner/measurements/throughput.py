@@ -1,46 +1,25 @@
 """Reads, writes, locks and watches under full load, from the Rust client."""
 
 import argparse
-from contextlib import ExitStack
-from dataclasses import dataclass
-from functools import partial
 
 from .. import programs
-from ..client import Client
-from ..cluster import Cluster, Role, settle
-from ..run import BenchmarkError, Columns, Figures, Run
+from ..cluster import Cluster
+from ..comparison import Comparison, Side, Workload, measure_comparison
+from ..run import BenchmarkError, Run
 from ..systems import NAMES, Quorate, all_systems
 from ..tables import PERFORMANCE, Row, Table
-from ..warm_up import SETTLE_SECONDS, warm_clusters, warm_up
+from ..warm_up import warm_clusters
 
 ROUND_SECONDS = 2
-
-
-@dataclass(frozen=True)
-class Workload:
-    operation: str
-    sessions: int
-    callers: int
-    # The role of the only member to use. By default, the sessions are spread over all.
-    role: Role | None = None
-    watchers: int = 0
-
-    def open(self, run: Run, client: Client) -> None:
-        client.call("open", self.sessions)
-        client.call("populate")
-        if self.watchers:
-            client.call("watchers", run.count(self.watchers))
-
-
-WORKLOADS = {
-    "writes": Workload("set", sessions=8, callers=256),
-    "single writes": Workload("set", sessions=1, callers=1, role="leader"),
-    "single writes at a follower": Workload("set", sessions=1, callers=1, role="follower"),
-    "reads": Workload("get", sessions=8, callers=256),
-    "mix": Workload("mixed", sessions=64, callers=256),
-    "lock": Workload("lock", sessions=16, callers=16),
-    "watchers": Workload("notify", sessions=1, callers=1, watchers=1000),
-}
+WORKLOADS = [
+    Workload("writes", "", "set", 256, ("open 8", "populate")),
+    Workload("single writes", "", "set", 1, ("open 1", "populate"), role="leader"),
+    Workload("single writes at a follower", "", "set", 1, ("open 1", "populate"), role="follower"),
+    Workload("reads", "", "get", 256, ("open 8", "populate")),
+    Workload("mix", "", "mixed", 256, ("open 64", "populate")),
+    Workload("lock", "", "lock", 16, ("open 16", "populate")),
+    Workload("watchers", "", "notify", 1, ("open 1", "populate", "watchers 1000")),
+]
 
 WRITES = Row("Writes per second, 256 in flight", "writes", "rate")
 SINGLE_WRITES = Row("Writes per second, one at a time", "single writes", "rate")
@@ -72,28 +51,11 @@ def compare_builds(run: Run, options: argparse.Namespace) -> None:
         measure_workloads(run, dict(zip(columns, clusters)))
     if run.failures:
         raise BenchmarkError(f"failed: {'; '.join(run.failures)}")
-    cpu_rows = [
-        Row(f"Members' CPU time for each operation: {step}", step, "members_cpu_us", "µs") for step in WORKLOADS
-    ]
+    steps = [each.kind for each in WORKLOADS]
+    cpu_rows = [Row(f"Members' CPU time for each operation: {step}", step, "members_cpu_us", "µs") for step in steps]
     print(Table("builds", PERFORMANCE, columns, ROWS + cpu_rows).format(run.results))
 
 
 def measure_workloads(run: Run, clusters: dict[str, Cluster]) -> None:
-    for step, workload in WORKLOADS.items():
-        run.step(step, partial(compare, run, clusters, workload))
-
-
-def compare(run: Run, clusters: dict[str, Cluster], workload: Workload) -> Columns:
-    with ExitStack() as stack:
-        clients = {}
-        for column, cluster in clusters.items():
-            client = stack.enter_context(Client(programs.rust(), cluster, cluster.members_for(workload.role)))
-            clients[column] = client
-            workload.open(run, client)
-            warm_up(run, client, workload.operation, workload.callers)
-
-        def one_round(column: str) -> Figures:
-            settle(run.seconds(SETTLE_SECONDS))
-            return clients[column].repeat(workload.operation, workload.callers, run.seconds(ROUND_SECONDS))
-
-        return run.alternate(list(clients), one_round)
+    sides = tuple(Side(column, column) for column in clusters)
+    measure_comparison(run, Comparison(programs.rust, (), sides, WORKLOADS, ROUND_SECONDS), clusters)
