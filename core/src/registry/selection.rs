@@ -114,16 +114,6 @@ impl<'a> Selection<'a> {
         tiers.filter(|tier| !tier.is_empty()).collect()
     }
 
-    /// Picks a pool by weight, given a uniformly distributed number.
-    pub fn pick_pool(&self, random: u64) -> Option<&Pool<'a>> {
-        let mut point = random.checked_rem(self.total_weight())?;
-        self.pools.iter().find(|pool| {
-            let is_picked = point < u64::from(pool.weight);
-            point = point.saturating_sub(pool.weight.into());
-            is_picked
-        })
-    }
-
     /// Returns each instance's share of the traffic, from 0 to 1. Each pool's traffic is divided among its
     /// instances in proportion to the values that `weight` returns for them.
     pub fn shares(&self, weight: impl Fn(&Entry) -> u32) -> Vec<(&'a Arc<Entry>, f64)> {

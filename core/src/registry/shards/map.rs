@@ -84,11 +84,6 @@ impl ShardMap {
         &self.service
     }
 
-    /// Returns the number of instances over which the shards are spread.
-    pub fn participant_count(&self) -> usize {
-        self.participants().len()
-    }
-
     /// Returns the claims.
     pub fn table(&self) -> &ShardTable {
         &self.table
