@@ -31,7 +31,9 @@ impl Settings {
                     "is empty, as with an unset variable; give it a value, or leave it out",
                 ));
             }
-            if !text.is_empty() && text.split(',').any(|item| item.trim().is_empty()) {
+            // ZooKeeper ignores an empty command, so the settings that were recorded from a zoo.cfg may have one.
+            let is_list = !text.is_empty() && key != "zookeeper_commands";
+            if is_list && text.split(',').any(|item| item.trim().is_empty()) {
                 return Err(invalid(key, "has an empty item, as with an unset variable"));
             }
         }
@@ -150,5 +152,12 @@ mod tests {
         let text =
             Settings::from_arg_matches(&matches).expect("valid values").to_toml().expect("the same settings");
         assert_eq!(text.matches(" = ").count(), flags.len());
+    }
+
+    #[test]
+    fn only_the_list_of_commands_may_have_an_empty_item() {
+        let list = || Some("ruok,,srvr".into());
+        assert!(Settings { zookeeper_commands: list(), ..Settings::default() }.check_not_empty().is_ok());
+        assert!(Settings { http_hosts: list(), ..Settings::default() }.check_not_empty().is_err());
     }
 }

@@ -90,7 +90,8 @@ impl CheckTargets {
     }
 
     /// Rejects a check that could change something on another host than that of the caller with these `identities`.
-    /// The checks of the `stored` record were accepted before, so any client may update their states.
+    /// A caller on loopback is on this member's host, which `is_own_host` recognizes. The checks of the `stored` record
+    /// were accepted before, so any client may update their states.
     ///
     /// # Errors
     /// `BadArguments`, naming the field.
@@ -98,12 +99,14 @@ impl CheckTargets {
         &self,
         instance: &Instance,
         stored: impl Fn() -> Option<Instance>,
+        is_own_host: impl Fn(&str) -> bool,
         identities: &[Identity],
     ) -> Result<(), Error> {
         let is_callers = |host: &str| {
             let caller = client_address(identities).and_then(|caller| caller.id.parse::<IpAddr>().ok());
             let Some(caller) = caller.map(|caller| caller.to_canonical()) else { return false };
             match host.parse::<IpAddr>().map(|host| host.to_canonical()) {
+                _ if caller.is_loopback() && is_own_host(host) => true,
                 Ok(host) => host == caller || (host.is_loopback() && caller.is_loopback()),
                 // Any other name can resolve to another host later.
                 Err(_) => host == "localhost" && caller.is_loopback(),
@@ -179,6 +182,20 @@ mod tests {
         assert!(!allowed(&none, "10.0.0.1"));
         for text in ["10.0.0.0/33", "10.0.0/8", "x", "::/129", "10.0.0.0/-1", "10.0.0.0/8/8", "/8"] {
             assert!(CheckTargets::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_caller_on_loopback_may_post_to_the_members_host() {
+        let mut instance = Instance::new("web-1", "own", 80);
+        let mut request = HttpProbe::default();
+        request.method = "POST".into();
+        instance.set_checks(&[HealthCheck::new("http", Probe::Http(request))]);
+        for (caller, expected) in [("127.0.0.1", true), ("10.0.0.1", false)] {
+            let identities = [Identity { scheme: "ip".into(), id: caller.into() }];
+            let targets = CheckTargets::Standard { with_loopback: false };
+            let checked = targets.check_requests(&instance, || None, |host| host == "own", &identities);
+            assert_eq!(checked.is_ok(), expected, "{caller}");
         }
     }
 

@@ -32,6 +32,7 @@ use quorate_core::operations::step::{Rights, Step};
 use quorate_core::registry::layout::{self, RegistryPath};
 use quorate_core::registry::{Instance, plain_writes, shards};
 use quorate_core::state::Caller;
+use quorate_core::text::HostPort;
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::Usage;
 use quorate_state::local_state::{AttachParams, CallResult};
@@ -175,7 +176,14 @@ impl Writes {
             let RegistryPath::Instance(..) = layout::classify(path) else { continue };
             let Ok(instance) = Instance::decode(data) else { continue };
             let stored = || self.local.with_state(|state| Instance::decode(state.peek(path)?.1?).ok());
-            let checked = self.limits.check_targets.check_requests(&instance, stored, identities);
+            let is_own_host = |host: &str| {
+                let own = self.replica.members().into_iter().find(|member| member.id == self.member);
+                own.is_some_and(|own| {
+                    HostPort::split(&own.address.peer).is_some_and(|peer| peer.bare_host() == host)
+                })
+            };
+            let checked =
+                self.limits.check_targets.check_requests(&instance, stored, is_own_host, identities);
             if checked.is_err() && !self.authorizer.acts_as(Role::Operator, identities) {
                 return checked;
             }

@@ -192,10 +192,10 @@ async fn get_prefix(
 }
 
 /// Returns whether a recursive read may be a backup with `consul kv export`, which would not report omitted keys. That
-/// is so if its caller may take a snapshot. If every client may, only a read of the whole store counts.
+/// is so if its caller may take a snapshot. Unless the policy denies by default, so is any read of the whole store.
 fn may_be_export(call: &Call<'_>, key: &[u8]) -> bool {
     call.coordinator().view().with_state(|state| state.has_role(&call.identities, Role::Operator))
-        || key.is_empty() && !call.coordinator().authorizer().requires_roles()
+        || key.is_empty() && !call.access.policy().denies_by_default
 }
 
 async fn until_store_changed(call: &Call<'_>, index: u64) {
