@@ -108,17 +108,21 @@ impl State {
     }
 
     /// Takes over from a `later` state of the same cluster what a restore must not undo. Credentials that were revoked stay
-    /// so, and no sequence number or version is handed out a second time.
-    pub fn keep_irreversible_changes(&mut self, later: &State) {
+    /// so, and no sequence number or version is handed out a second time. Returns the roles that lose holders.
+    pub fn keep_irreversible_changes(&mut self, later: &State) -> Vec<String> {
         let outdated_values = self.raise_counters(later);
         let mut operations = self.later_revocations(later);
-        operations.extend(self.later_withdrawals(later));
+        let withdrawals = self.later_withdrawals(later);
+        let roles =
+            withdrawals.iter().flat_map(Operation::paths).map(|path| path::last_name(path).into()).collect();
+        operations.extend(withdrawals);
         operations.extend(outdated_values.into_iter().map(|slot| self.current_revision(slot)));
         let header = EntryHeader { time: self.time, entropy: [0; 16] };
         for operation in operations {
             let identities = [Identity::superuser()].into();
             self.apply(&header, &Command { origin: Origin::Internal, identities, operation });
         }
+        roles
     }
 
     /// Raises each node's counters beyond its later ones. Returns the configuration values whose revision has changed.

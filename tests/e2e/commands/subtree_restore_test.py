@@ -95,6 +95,14 @@ def test_a_copy_needs_a_confirmation_only_for_a_queue_with_a_gap(member: Cluster
     member.superuser.run("cp", "/queue", "/gap")
 
 
+def test_an_entry_without_an_acl_is_not_opened_below_an_unreadable_node(member: Cluster, work: Path) -> None:
+    member.superuser("role", "grant", "admin", "digest:root:secret")
+    member.cli("create", "/inbox", "--acl=world:anyone:c")
+    (work / "file").write_text('{"nodes": [{"path": "", "value": "secret"}]}')
+    assert "`acl`" in member.cli.denial("import", "file", work / "file", "--path=/inbox/new")
+    member.cli.run("import", "file", work / "file", "--path=/open")
+
+
 def test_no_copy_widens_an_acl_without_a_confirmation(member: Cluster, other: Cluster, work: Path) -> None:
     admin = member.superuser
     for cluster in member, other:

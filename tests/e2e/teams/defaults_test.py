@@ -98,8 +98,11 @@ def test_a_new_user_does_not_inherit_the_roles_of_a_removed_one(member: Cluster)
 def test_adding_a_member_to_a_team_changes_no_rule(member: Cluster) -> None:
     pay, _ = create_team(member, "pay")
     member.superuser.run("role", "allow", "pay", "r", "/apps/pay")
+    member.superuser.run("policy", "set", "--default-access=deny")
+    member.superuser.run("role", "disallow", "pay", "/quorate/demand/pay")
     member.superuser.run("team", "create", "pay", "x509:CN=bob")
     pay.denial("create", "/apps/pay/a")
+    pay.denial("create", "/quorate/demand/pay/a")
 
 
 def test_a_place_that_is_only_in_the_budget_gets_its_rule(member: Cluster) -> None:
@@ -209,6 +212,12 @@ def test_a_check_changes_nothing_on_another_host(member: Cluster) -> None:
     _, token = create_team(member, "pay")
     assert register(member, token, {"HTTP": f"http://other.localhost:{member.ports['http'][0]}/", "Method": "DELETE"}) == 400
     assert register(member, token, {"HTTP": f"http://{member.addresses('http')[0]}/readyz", "Method": "POST"}) == 200
+
+
+def test_an_export_of_all_keys_is_complete_or_fails(member: Cluster) -> None:
+    member.cli.run("create", "--parents", "/quorate/kv/open", "1")
+    member.cli.run(OWNER, "create", "/quorate/kv/private", SECRET, "--acl=auth::cdrwa")
+    pytest.raises(HTTPError, urlopen, f"http://{member.addresses('consul')[0]}/v1/kv/?recurse").match("403")
 
 
 def test_no_secret_appears_in_a_process_list_or_an_error(member: Cluster, work: Path) -> None:

@@ -167,15 +167,21 @@ pub async fn keep_irreversible_changes(store: &Store, state: &mut State, report:
         Err(failure) => {
             let known = later.as_ref().map_or(state.time(), |later| later.state.time()).max(state.time());
             report.warn(&format!(
-                "the requested point is intact, but revocations of tokens and users after {} UTC are unknown, so \
+                "the requested point is intact, but revocations of tokens, users and roles after {} UTC are unknown, so \
                  repeat them ({failure})",
                 known.in_utc()
             ));
         }
         Ok(()) => {}
     }
-    if let Some(later) = later.filter(|later| later.state.time() >= state.time()) {
-        state.keep_irreversible_changes(&later.state);
+    let Some(later) = later.filter(|later| later.state.time() >= state.time()) else { return Ok(()) };
+    let roles = state.keep_irreversible_changes(&later.state);
+    if !roles.is_empty() {
+        report.note(&format!(
+            "holders that lost these roles later do not get them back: {}; grant them through the admin socket, or \
+             pass --exact",
+            roles.join(", ")
+        ));
     }
     Ok(())
 }

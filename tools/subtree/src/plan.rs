@@ -132,7 +132,7 @@ impl Plan {
             ),
             (
                 &self.queues,
-                "only an admin's copy keeps sequence counters, so new sequential children of these nodes would precede \
+                "this copy cannot keep sequence counters, so new sequential children of these nodes would precede \
                  the copied ones, or collide with them",
             ),
         ]);

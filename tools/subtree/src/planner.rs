@@ -326,12 +326,15 @@ impl<'a, E: Failure> Planner<'a, E> {
         let image = &mut node.image;
         let Some(Node { image: live, .. }) = live else {
             if !node.has_acl {
-                // The open ACL would publish a value that was added below a private node.
-                let inherits = matches!(self.options.origin, Origin::File)
-                    || is_key(&image.path)
-                    || key_with(&image.path, META).is_some();
-                let above = self.frames.last().and_then(Frame::written).filter(|_| inherits);
-                image.acl = above.map_or_else(AclEntry::open, |above| above.image.acl.clone());
+                let above = self.frames.last().and_then(Frame::written).map(|above| above.image.acl.clone());
+                image.acl = match self.options.origin {
+                    _ if is_key(&image.path) || key_with(&image.path, META).is_some() => {
+                        above.unwrap_or_else(AclEntry::open)
+                    }
+                    // The open ACL would publish a value that was added below a private node.
+                    Origin::File => above.unwrap_or_default(),
+                    _ => AclEntry::open(),
+                };
             }
             if let (false, Mode::Bulk { zxid, time }) = (node.has_counters, self.writer.mode()) {
                 (image.czxid, image.mzxid, image.pzxid) = (*zxid, *zxid, *zxid);
@@ -362,10 +365,10 @@ impl<'a, E: Failure> Planner<'a, E> {
     }
 
     fn create(&mut self, frame: &mut Frame, node: Node) {
-        if is_masked(&node.image.acl) {
+        if !node.has_acl && (node.image.acl.is_empty() || is_masked(&node.image.acl)) {
             frame.is_skipped = true;
             let detail =
-                "it has no ACL, and reading the password digests in its parent's requires ADMIN permission";
+                "you may not read the ACL that it would get from its parent; give its entry an `acl`";
             return self.reject(&frame.path, node.line, Error::new(ErrorKind::NoAuth, detail));
         }
         if let Some(above) = self.frames.last_mut() {

@@ -60,13 +60,11 @@ pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
     }
     let outcome = super::run(context.output, &options, async |progress| {
         let source = source.open(from.as_mut().unwrap_or(context), path).await?;
-        if !(force || dry_run)
-            && let Some(secret) = protected_root(&source, from.as_mut().unwrap_or(context)).await?
+        if let Some(secret) = protected_root(&source, from.as_mut().unwrap_or(context)).await?
             && openness(to.as_mut().unwrap_or(context), path).await?.is_public
         {
-            return Err(Failure::harm(format!(
-                "roles protect nodes in {secret}, but no rule covers {path}, so every client could read the copy"
-            )));
+            let harm = format!("roles protect nodes in {secret}, but no rule covers {path}, so every client could read the copy");
+            super::confirm(context, harm, force || dry_run)?;
         }
         let target = connect(to.as_mut().unwrap_or(context)).await?;
         if !(overwrite || delete) && target.tree().node(path).await?.is_some() {

@@ -186,10 +186,9 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
     let MirrorArguments { path, delete, dry_run, force, security } = *arguments;
     let options = CopyOptions { force, ..options("--path", path, delete, dry_run)? };
     let path = context.api.path(&options.path);
-    if !force && !dry_run && !cp::openness(context, &path).await?.is_subtree_public {
-        return Err(Failure::harm(format!(
-            "roles protect nodes in {path}, but they are not copied, so only ACLs would protect the copy"
-        )));
+    if !cp::openness(context, &path).await?.is_subtree_public {
+        let harm = format!("roles protect nodes in {path}, but only ACLs would protect the copy");
+        confirm(context, harm, force || dry_run)?;
     }
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
@@ -264,10 +263,15 @@ async fn check_origin(context: &mut Context, origin: &ClusterIds, is_confirmed: 
     let Some((origin, target)) = origin.difference(&target) else { return Ok(()) };
     let problem =
         format!("the backup is of another cluster: it is of {origin}, but the endpoints belong to {target}");
+    confirm(context, problem, is_confirmed)
+}
+
+/// Fails because of `harm`, or only names it if the user has confirmed it.
+fn confirm(context: &Context, harm: String, is_confirmed: bool) -> Outcome {
     if !is_confirmed {
-        return Err(Failure::harm(problem));
+        return Err(Failure::harm(harm));
     }
-    context.output.warn(&problem);
+    context.output.warn(&harm);
     Ok(())
 }
 

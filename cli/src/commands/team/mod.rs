@@ -241,6 +241,9 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
     let own_subtree = owned.iter().flatten().find(|place| subtree(place).is_ok()).cloned();
     let own_prefix =
         owned.iter().flatten().find_map(|place| String::from_utf8(kv::layout::key_of(place)?).ok());
+    let given = Vec::from_iter(
+        path.clone().into_iter().chain(kv_prefix.iter().map(|key| kv::layout::path_of(key.as_bytes()))),
+    );
     let path = path.or(own_subtree).unwrap_or_else(|| format!("/apps/{name}"));
     let kv_prefix = kv_prefix.or(own_prefix).unwrap_or_else(|| name.clone());
     let places = places(&name, &path, &kv_prefix);
@@ -264,9 +267,14 @@ async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outco
             Err(failure) => return Err(failure),
         }
     }
-    // An admin may have narrowed a rule of the team. A place without any would be open to every client.
     let lines = lines_of(context, &name).await?;
-    let new_places = places.iter().filter(|place| !lines.iter().any(|line| is_rule_for(line, place)));
+    let has_rules = lines.iter().any(|line| matches!(line, Line::Allows { .. }));
+    // An admin may have narrowed or removed the rule on a place that the team owns.
+    let is_settled = |place: &String| {
+        lines.iter().any(|line| is_rule_for(line, place))
+            || has_rules && !given.contains(place) && owned.iter().flatten().any(|owned| owned == place)
+    };
+    let new_places = places.iter().filter(|place| !is_settled(place));
     let rules = new_places.map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
     add_lines(context, &name, &Vec::from_iter(rules)).await?;
     let mut limits = limits.given();
