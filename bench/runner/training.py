@@ -5,31 +5,37 @@ Members are never killed, because they write their profile only on a clean exit.
 """
 
 import argparse
+import http.client
+import json
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from . import programs
 from .client import Client, milliseconds
 from .cluster import Cluster
-from .measurements.throughput import WORKLOADS, Workload
+from .comparison import Workload
+from .measurements.throughput import WORKLOADS
 from .programs import Command
-from .run import Run
-from .systems import VOTERS, Quorate
+from .run import BenchmarkError, Run
+from .systems import HOST, VOTERS, Member, Quorate
 
 SESSION_WORKLOADS = [
-    *WORKLOADS.values(),
-    Workload("create", sessions=8, callers=256),
-    Workload("get-local", sessions=8, callers=256),
-    Workload("churn", sessions=16, callers=16),
+    *WORKLOADS,
+    *(Workload("", "", operation, 256, ("open 8", "populate")) for operation in ("create", "get-local")),
+    Workload("", "", "churn", 16, ("open 16", "populate")),
 ]
-UNARY_WORKLOAD = Workload("unary", sessions=8, callers=64)
+UNARY_WORKLOAD = Workload("", "", "unary", 64, ("open 8", "populate"))
 LARGE_WRITES = 100
 # With these nodes, a restart covers the writing and loading of a checkpoint.
 NODES = 100_000
 INSTANCES = 300
 SUBSCRIBERS_PER_API = 100
+CONSUL_READS = ("kv/key", "kv/key?consistent", "kv/key?index=1", "health/service/web?passing", "catalog/service/web")
+# A header, and a question for the A records of web.service.consul.
+DNS_QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0" + b"\3web\7service\6consul\0\0\1\0\1"
 
 
 def train(run: Run, _: argparse.Namespace) -> None:
@@ -64,9 +70,29 @@ def train(run: Run, _: argparse.Namespace) -> None:
         with stopping_cleanly(Quorate(*flags)) as cluster:
             load(run, cluster, [*rust, "--certificates", directory], SESSION_WORKLOADS, seconds=0.5)
 
-    with stopping_cleanly(Quorate(frontends=("zookeeper",))) as cluster:
-        run.log("training with ZooKeeper's protocol")
+    with stopping_cleanly(Quorate(frontends=("zookeeper", "consul", "dns"))) as cluster:
+        run.log("training with ZooKeeper's protocol, Consul's API and DNS")
         load(run, cluster, rust, SESSION_WORKLOADS, seconds=1, frontend="zookeeper")
+        for member in cluster.members:
+            load_like_consul(member, run.count(300))
+
+
+def load_like_consul(member: Member, rounds: int) -> None:
+    """Does without the benchmark's Go client, because a build has no Go."""
+    api = http.client.HTTPConnection(HOST, member.ports["consul"], timeout=60)
+    with closing(api), socket.socket(type=socket.SOCK_DGRAM) as dns:
+        dns.settimeout(api.timeout)
+        for number in range(rounds):
+            instance = json.dumps({"Name": "web", "ID": f"{member.id}-{number % 7}", "Address": f"192.0.2.{number % 7}"})
+            writes = [("PUT", path, instance) for path in ("agent/service/register", "kv/key")]
+            for method, path, body in [*writes, *(("GET", path, "") for path in CONSUL_READS * 2)]:
+                api.request(method, f"/v1/{path}", body)
+                response = api.getresponse()
+                text = response.read()
+                if response.status != http.HTTPStatus.OK:
+                    raise BenchmarkError(f"{method} {path} has the status {response.status}: {text!r}")
+                dns.sendto(DNS_QUERY, (HOST, member.ports["dns"]))
+                dns.recv(512)
 
 
 @contextmanager
@@ -83,7 +109,8 @@ def load(
     duration = milliseconds(run.seconds(seconds))
     for workload in workloads:
         with Client(program, cluster, cluster.members_for(workload.role), frontend) as client:
-            workload.open(run, client)
+            for command in workload.opening:
+                client.call(command)
             client.call("repeat", workload.operation, workload.callers, duration)
     with Client(program, cluster, frontend=frontend) as client:
         client.call("open", 1)
