@@ -84,9 +84,7 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument("--clients", type=positive, default=1000, help="clients with a session each (default: 1000)")
     command.add_argument("--fault", action="append", choices=overload.FAULTS, help="only this fault")
     command.add_argument("--cores", type=float, help="each member's limit. Default: ten times the cost at rest")
-    clients = command.add_mutually_exclusive_group()
-    clients.add_argument("--library", choices=overload.PROGRAMS, default="go", help="whose clients (default: go)")
-    clients.add_argument("--peers", action="store_true", help="also measure ZooKeeper and etcd, with Go clients")
+    command.add_argument("--library", choices=overload.PROGRAMS, default="go", help="whose clients (default: go)")
     command.add_argument("--output", type=Path, default=WORK / "overload.json", help="where to save the results")
     return main
 

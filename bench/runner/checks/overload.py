@@ -1,7 +1,6 @@
 """`run.py overload`: many clients go through faults while the members have little CPU time to spare.
 
-The members may use ten times what Quorate's clients cost at rest. The other systems get the same limit, and their
-figures are only reported. Python's clients run the sessions of the Rust SDK.
+The members may use ten times what the clients cost at rest. Python's clients run the sessions of the Rust SDK.
 """
 
 import argparse
@@ -13,7 +12,7 @@ from .. import programs
 from ..client import Client, milliseconds
 from ..cluster import Cluster, cores_used
 from ..run import BenchmarkError, Figures, Run, describe, save_json
-from ..systems import VOTERS, Quorate, System, all_systems
+from ..systems import VOTERS, Quorate
 from ..throttle import Throttle
 
 HEADROOM = 10
@@ -40,7 +39,7 @@ def killed_leader(cluster: Cluster, throttle: Throttle) -> None:
 
 
 def rolling_restart(cluster: Cluster, throttle: Throttle) -> None:
-    """A member has no limit while it stops and starts, because a JVM would need minutes."""
+    """A member has no limit while it stops and starts."""
     for member in cluster.members:
         throttle.remove(cluster.processes[member.id].pid)
         process = cluster.processes.pop(member.id)
@@ -62,16 +61,14 @@ PROGRAMS = {"go": programs.go, "java": programs.java, "python": programs.python}
 
 def check(run: Run, options: argparse.Namespace) -> None:
     program = PROGRAMS[options.library]()
-    results: dict[str, dict[str, Figures]] = {}
+    results: dict[str, Figures] = {}
     cores = options.cores
-    for system in all_systems() if options.peers else [Quorate()]:
-        for fault in options.fault or FAULTS:
-            figures = measure(run, program, system, fault, run.count(options.clients), cores)
-            run.log(f"{system.name}, {fault}: {describe(figures)}")
-            cores = figures["cores"]
-            results.setdefault(system.name, {})[fault] = figures
-            save_json(options.output, results)
-    if failed := [fault for fault, figures in results[Quorate.name].items() if not has_passed(figures)]:
+    for fault in options.fault or FAULTS:
+        results[fault] = measure(run, program, fault, run.count(options.clients), cores)
+        run.log(f"{fault}: {describe(results[fault])}")
+        cores = results[fault]["cores"]
+        save_json(options.output, results)
+    if failed := [fault for fault, figures in results.items() if not has_passed(figures)]:
         raise BenchmarkError(
             f"after {', '.join(failed)}, a session has expired, the recovery has taken over {RECOVERY_SECONDS_MAX} s, "
             f"or the clients have connected more than {DIALS_MAX} times on average"
@@ -88,11 +85,9 @@ def accepted_connections() -> int:
     return int(values[names.index("PassiveOpens")])
 
 
-def measure(
-    run: Run, program: programs.Command, system: System, fault: str, clients: int, cores: float | None
-) -> Figures:
+def measure(run: Run, program: programs.Command, fault: str, clients: int, cores: float | None) -> Figures:
     """Runs one fault on a new cluster. Without `cores` for each member, it derives them from the cost at rest."""
-    with Cluster(system) as cluster, Client(program, cluster) as client:
+    with Cluster(Quorate()) as cluster, Client(program, cluster) as client:
         (empty,) = cores_used([cluster], run.seconds(QUIET_SECONDS))
         client.call("holders", clients)
         time.sleep(run.seconds(QUIET_SECONDS))
@@ -106,6 +101,5 @@ def measure(
             FAULTS[fault](cluster, throttle)
             recovery = client.measure("await-holders", milliseconds(GIVE_UP_SECONDS))
             time.sleep(run.seconds(max(EXPIRY_SECONDS - recovery["seconds"], 0)))
-        # Only the Go clients count their own connections.
         counts = {"dials": (accepted_connections() - accepted) / clients} | client.call("count-holders")
     return {"cores": cores, "seconds": recovery["seconds"], "missing": recovery["missing"], **counts}
