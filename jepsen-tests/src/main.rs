@@ -57,7 +57,7 @@ enum Command {
         #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
         rate: u32,
         /// Client protocol: grpc or zookeeper.
-        #[arg(long, alias = "door", default_value = "grpc", value_parser = parse_protocol)]
+        #[arg(long, default_value = "grpc", value_parser = parse_protocol)]
         protocol: Protocol,
         /// Minimum duration of the faults that `list` marks as "long". These faults are meant to last longer
         /// than a session timeout.
@@ -137,7 +137,6 @@ enum Command {
         log: bool,
     },
     /// Test the simulation: enable each deliberate server bug in turn, and show which seed detects it.
-    #[command(alias = "breaks")]
     InjectedBugs {
         /// Seeds to try for each injected bug.
         #[arg(long, value_parser = parse_seed_list, default_value = "0..2000")]

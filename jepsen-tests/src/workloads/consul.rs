@@ -41,10 +41,6 @@ impl Workload for ConsulRegister {
         true
     }
 
-    async fn prepare(&self, _: WorkloadContext) -> quorate::Result<()> {
-        Ok(())
-    }
-
     async fn work(&self, context: WorkloadContext, process: Process, mut random: fastrand::Rng) {
         let (mut client, mut value) =
             (Client { context: &context, process, random: random.fork() }, u64::from(process));
@@ -88,10 +84,6 @@ impl Workload for ConsulLock {
 
     fn uses_consul(&self) -> bool {
         true
-    }
-
-    async fn prepare(&self, _: WorkloadContext) -> quorate::Result<()> {
-        Ok(())
     }
 
     async fn work(&self, context: WorkloadContext, process: Process, random: fastrand::Rng) {

@@ -97,7 +97,9 @@ pub trait Workload {
         Ok(())
     }
     /// Creates the nodes that the workers need.
-    async fn prepare(&self, context: WorkloadContext) -> quorate::Result<()>;
+    async fn prepare(&self, _context: WorkloadContext) -> quorate::Result<()> {
+        Ok(())
+    }
     /// Runs one worker until [`WorkloadContext::stop`] is set.
     async fn work(&self, context: WorkloadContext, process: Process, random: fastrand::Rng);
     /// Performs any final reads, after all workers have finished and all faults are healed.

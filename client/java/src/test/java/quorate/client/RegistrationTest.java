@@ -21,6 +21,16 @@ import quorate.client.v1.ShardPlacement;
 class RegistrationTest extends ClusterFixture {
   private static final ShardListener STATELESS = new ShardListener() {};
 
+  private final CompletableFuture<Shard> unloading = new CompletableFuture<>();
+  private final CompletableFuture<Void> saved = new CompletableFuture<>();
+  private final ShardListener unloadsOnceSaved = new ShardListener() {
+    @Override
+    public void unload(Shard shard) {
+      unloading.complete(shard);
+      saved.join();
+    }
+  };
+
   @Test
   void anExpiredInstanceReturnsWithNewTokens() throws Exception {
     var registration = connect(relayed().ttl(SHORT_TTL)).register("web", instance("a", 1), 1, STATELESS);
@@ -62,15 +72,7 @@ class RegistrationTest extends ClusterFixture {
 
   @Test
   void aShardMovesOnlyAfterItIsUnloaded() throws Exception {
-    var unloading = new CompletableFuture<Shard>();
-    var saved = new CompletableFuture<Void>();
-    var first = client.register("web", instance("a", 1), 1, new ShardListener() {
-      @Override
-      public void unload(Shard shard) {
-        unloading.complete(shard);
-        saved.join();
-      }
-    });
+    var first = client.register("web", instance("a", 1), 1, unloadsOnceSaved);
     eventually(() -> first.shards().size() == 1);
     Threads.BLOCKING.execute(first::close);
     Shard shard = unloading.get();
@@ -110,15 +112,7 @@ class RegistrationTest extends ClusterFixture {
 
   @Test
   void aDrainEndsAlthoughMaintenanceReplacesIt() throws Exception {
-    var unloading = new CompletableFuture<Shard>();
-    var saved = new CompletableFuture<Void>();
-    var first = client.register("web", instance("a", 1), 1, new ShardListener() {
-      @Override
-      public void unload(Shard shard) {
-        unloading.complete(shard);
-        saved.join();
-      }
-    });
+    var first = client.register("web", instance("a", 1), 1, unloadsOnceSaved);
     eventually(() -> first.shards().size() == 1);
     client.register("web", instance("b", 2), 1, STATELESS);
     first.drain(Duration.ofMinutes(5));
