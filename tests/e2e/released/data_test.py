@@ -70,7 +70,8 @@ def test_nothing_that_a_release_stored_is_missing(release):
         if version >= (0, 4):
             assert_contains(consul("kv/app?recurse"), recorded["kv"], "kv")
         if version >= (0, 5):
-            anonymous.run("import", "file", data / "subtree.json", "--path=/copy")
+            # The file has a queue, whose counter only an admin can restore.
+            anonymous.run("import", "file", data / "subtree.json", "--path=/copy", "--force")
             assert read("/copy/er/than/most") == "ünïcode ✓"
 
 
