@@ -58,6 +58,10 @@ func serveCalls(
 	t testing.TB, listener net.Listener, handle func(grpc.ServerStream) error, options ...grpc.ServerOption,
 ) *grpc.Server {
 	server := grpc.NewServer(append(options, grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		// Like a unary handler, this reads first. gRPC hides the status of a call that ends while it is still sending.
+		if method, _ := grpc.MethodFromServerStream(stream); method == "/test.Backend/Identify" {
+			_ = stream.RecvMsg(&wrapperspb.StringValue{})
+		}
 		return handle(stream)
 	}))...)
 	go server.Serve(listener)
@@ -178,8 +182,6 @@ func TestOnlyAReturnedRejectionRepeatsACall(t *testing.T) {
 				quorate.WithShards(1, func(shard *quorate.Shard) { <-shard.Revoked() })))
 			var count atomic.Int32
 			serveCalls(t, f.listenAs("a", ""), func(stream grpc.ServerStream) error {
-				// Like a unary handler, this reads first. gRPC hides the error of a call that ends while it is still sending.
-				_ = stream.RecvMsg(&wrapperspb.StringValue{})
 				if count.Add(1) > 1 {
 					return respondWith("a")(stream)
 				}
