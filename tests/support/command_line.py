@@ -60,9 +60,9 @@ class Quorate:
         return [finding["what"] for finding in report["findings"] if finding["cause"] == cause]
 
     @contextlib.contextmanager
-    def holding(self, lock):
+    def holding(self, *lock):
         """Yields a `quorate lock` process that holds the lock. It exits if it loses the lock."""
-        command = [*self.command, "lock", lock, "--", "sh", "-c", "echo held; exec cat"]
+        command = [*self.command, "lock", *lock, "--", "sh", "-c", "echo held; exec cat"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as holder:
             assert holder.stdout.readline() == "held\n"
             yield holder

@@ -85,7 +85,11 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     let acquired = child::unless_stopped(async {
         match wait {
             Some(Duration::ZERO) => lock(&client).try_acquire().await,
-            Some(wait) => lock(&client).acquire_within(wait).await,
+            Some(wait) => match lock(&client).acquire_within(wait).await? {
+                // The last attempt tells another holder from a restored cluster, which grants no lock yet.
+                None => lock(&client).try_acquire().await,
+                guard => Ok(guard),
+            },
             None => {
                 contend(context, &mut client, async |client| lock(client).acquire().await).await.map(Some)
             }

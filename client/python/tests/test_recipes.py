@@ -121,8 +121,12 @@ def test_a_leader_s_job_fails_if_it_loses_another_lock(client: Client) -> None:
     pytest.raises(quorate.LockLostError, client.lead, "/leader", job)
 
 
-def test_a_consumer_that_cannot_acknowledge_gets_no_item(client: Client) -> None:
-    client.create("/jobs", acl=[quorate.Acl("world", "anyone", "cr")])
+@pytest.mark.parametrize("by_role", [False, True])
+def test_a_consumer_that_cannot_acknowledge_gets_no_item(cluster: Cluster, client: Client, name: str, by_role: bool) -> None:
+    client.create("/jobs", acl=[quorate.Acl("world", "anyone", "cdrwa" if by_role else "cr")])
+    if by_role:
+        cluster.superuser.run("role", "grant", name, "ip:127.0.0.1")
+        cluster.superuser.run("role", "allow", name, "crw", f"/{name}/jobs")
     client.queue("/jobs").put(b"job")
     pytest.raises(quorate.NoAuthError, client.queue("/jobs").receive, TIMEOUT)
 

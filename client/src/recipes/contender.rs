@@ -56,6 +56,19 @@ impl Contender {
     /// Joins the wait queue of a lock or election by creating an ephemeral sequential node under `parent`.
     /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
+        let mut backoff = Backoff::default();
+        loop {
+            match Contender::try_join(client, parent, data.clone()).await {
+                Err(Error::Refused { error, .. }) if error.kind == ErrorKind::Unavailable => {
+                    backoff.wait().await
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Like [`Contender::join`], but fails with `Unavailable` while a restored cluster waits for earlier holders.
+    pub(super) async fn try_join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
         let client = &client.attached().await?;
         loop {
             match if_exists(Contender::create(client, parent, CONTENDER, data.clone()).await)? {

@@ -65,7 +65,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future removes this client from the lock's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>> {
-        let contender = Contender::join(&self.client, &self.path, self.data.clone()).await?;
+        let contender = Contender::try_join(&self.client, &self.path, self.data.clone()).await?;
         if contender.nearest().await?.is_empty() {
             return Ok(Some(LockGuard { contender }));
         }

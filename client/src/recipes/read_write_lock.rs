@@ -61,7 +61,7 @@ impl ReadWriteLock {
 
     /// Like [`ReadWriteLock::read`], but returns `None` instead of waiting for a writer.
     pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
-        let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
+        let contender = Contender::try_join(&self.client, &self.path, Bytes::from_static(READER)).await?;
         if self.writer_before(&contender).await?.is_none() {
             return Ok(Some(ReadGuard { contender }));
         }
@@ -84,7 +84,7 @@ impl ReadWriteLock {
 
     /// Like [`ReadWriteLock::write`], but returns `None` instead of waiting for a reader or writer.
     pub async fn try_write(&self) -> Result<Option<WriteGuard>> {
-        let contender = Contender::join(&self.client, &self.path, Bytes::from_static(WRITER)).await?;
+        let contender = Contender::try_join(&self.client, &self.path, Bytes::from_static(WRITER)).await?;
         if contender.nearest().await?.is_empty() {
             return Ok(Some(WriteGuard { contender }));
         }

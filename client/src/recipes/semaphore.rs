@@ -1,5 +1,6 @@
 //! A fair distributed semaphore: a limited number of holders at a time.
 
+use bytes::Bytes;
 use quorate_core::id::Zxid;
 use quorate_core::operations::contenders::{Sharing, check_permits, in_order, semaphore_data};
 use quorate_core::operations::reply::Child;
@@ -51,7 +52,7 @@ impl Semaphore {
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire(&self) -> Result<Permit> {
-        let contender = self.join().await?;
+        let contender = Contender::join(&self.client, &self.path, self.data()?).await?;
         if self.blockers(&contender).await?.is_none() {
             return Ok(Permit { contender });
         }
@@ -64,11 +65,11 @@ impl Semaphore {
         Ok(Permit { contender })
     }
 
-    async fn join(&self) -> Result<Contender> {
+    fn data(&self) -> Result<Bytes> {
         if self.permits == 0 {
             return Err(Error::BadArguments("a semaphore needs at least one permit".into()));
         }
-        Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await
+        Ok(semaphore_data(self.permits).into())
     }
 
     async fn wait(&self, contender: &Contender) -> Result<()> {
@@ -118,7 +119,7 @@ impl Semaphore {
     /// # Cancel safety
     /// Dropping the future removes this client from the semaphore's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
-        let contender = self.join().await?;
+        let contender = Contender::try_join(&self.client, &self.path, self.data()?).await?;
         if self.blockers(&contender).await?.is_none() {
             return Ok(Some(Permit { contender }));
         }

@@ -194,6 +194,11 @@ pub enum RegistryPath<'a> {
     Outside,
 }
 
+/// Returns whether `path` is a service's [node of shards](ServiceName::shards_path), or below it.
+pub fn is_in_shards(path: &str) -> bool {
+    path.strip_prefix(ROOT).is_some_and(|rest| rest.split('/').nth(3) == Some("shards"))
+}
+
 /// Classifies a path according to the registry's layout.
 pub fn classify(path: &str) -> RegistryPath<'_> {
     let Some(rest) = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/')) else {

@@ -85,7 +85,8 @@ fn leases_are_exclusive_across_a_restore_with_either_placement() -> Result<(), F
             );
             tokio::time::sleep(Duration::from_secs(4)).await;
             crate::links::restore(&mut cluster, &snapshot).await.expect("a restore");
-            tokio::time::sleep(Duration::from_secs(6)).await;
+            // No shard is granted in the first 40 seconds.
+            tokio::time::sleep(Duration::from_secs(46)).await;
             context.stop.set(true);
         };
         tokio::join!(futures_util::future::join_all((1..=6).map(work)), faults);

@@ -99,6 +99,7 @@ pub enum Opened {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionKind {
     Plain,
+    ZooKeeper,
     WithClaims,
 }
 
@@ -111,6 +112,11 @@ impl Sessions {
     /// session would exceed a limit.
     pub async fn connect(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
         self.connect_as(connect, SessionKind::Plain).await
+    }
+
+    /// Like [`Sessions::connect`], for a client of ZooKeeper's protocol.
+    pub async fn connect_zookeeper(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
+        self.connect_as(connect, SessionKind::ZooKeeper).await
     }
 
     /// Like [`Sessions::connect`], for a session with claims. While the disks are full, the connection is
@@ -271,7 +277,7 @@ impl Sessions {
     ) -> Result<Operation, Error> {
         let member = self.member;
         let admitted = match kind {
-            SessionKind::Plain => {
+            SessionKind::Plain | SessionKind::ZooKeeper => {
                 self.local.admit_session(identities).map(|()| Operation::OpenSession { timeout_ms, member })
             }
             SessionKind::WithClaims => self

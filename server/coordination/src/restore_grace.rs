@@ -46,6 +46,16 @@ impl From<Grace> for Error {
 impl Sessions {
     /// Returns the current grace period, if there is one.
     pub fn restore_grace(&self) -> Option<Grace> {
+        self.period_after_restore(GRACE_MS)
+    }
+
+    /// Returns for how long no session gets a lock or a shard. A restore drops all locks, while their holders may trust
+    /// their last renewals for a whole session timeout, or for [`GRACE`] if they have a lease.
+    pub fn restore_delay(&self) -> Option<Duration> {
+        Some(self.period_after_restore(GRACE_MS.max(self.limits.session_timeout_max_ms.into()))?.left)
+    }
+
+    fn period_after_restore(&self, length_ms: i64) -> Option<Grace> {
         let now = self.replica.time();
         let (zxid, began) = match self.restore_point.0.get() {
             Some(known) => *known,
@@ -54,22 +64,26 @@ impl Sessions {
                 (zxid, None) => (zxid, now),
             },
         };
-        let left = (began.0 + GRACE_MS - now.0).min(GRACE_MS);
+        let left = (began.0 + length_ms - now.0).min(length_ms);
         (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
-    }
-
-    /// Returns for how long a session with this `ttl` gets no lock or shard. A restore drops all locks, while their
-    /// holders may still trust their last renewals.
-    pub fn restore_delay(&self, ttl: Duration) -> Option<Duration> {
-        let since_restore = GRACE - self.restore_grace()?.left;
-        ttl.min(GRACE).checked_sub(since_restore)
     }
 }
 
-/// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, except in the
-/// registry, whose instances must return within the grace period.
+/// Returns the rejection of an ephemeral node while this much of [`Sessions::restore_delay`] is left.
+pub(crate) fn too_early_for_locks(left: Duration) -> Error {
+    let seconds = left.as_secs() + 1;
+    let detail = format!(
+        "the cluster was restored, and earlier holders may still hold their locks; retry in {seconds} s"
+    );
+    Error::new(ErrorKind::Unavailable, detail)
+}
+
+/// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, but in the
+/// registry only a shard's contender is. Instances must return within the grace period.
 pub(crate) fn may_take_lock(operation: &Operation) -> bool {
-    let is_lock = |create: &Create| create.mode.is_ephemeral() && !is_within(&create.path, layout::ROOT);
+    let is_lock = |Create { path, mode, .. }: &Create| {
+        mode.is_ephemeral() && (!is_within(path, layout::ROOT) || layout::is_in_shards(path))
+    };
     match operation {
         Operation::Create(create) => is_lock(create),
         Operation::Multi(steps) => {

@@ -48,9 +48,9 @@ impl<'a> CallerSession<'a> {
         }
     }
 
-    /// Returns for how long a session with this `ttl` gets no lock or shard. That follows a restore.
-    pub fn restore_delay(&self, ttl: Duration) -> Option<Duration> {
-        self.coordinator().sessions().restore_delay(ttl)
+    /// Returns for how long no session gets a lock or a shard. That follows a restore.
+    pub fn restore_delay(&self) -> Option<Duration> {
+        self.coordinator().sessions().restore_delay()
     }
 
     /// Returns whether the session owns the node at `path`.

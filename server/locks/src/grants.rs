@@ -134,8 +134,7 @@ impl NewLease<'_> {
                 if lease.close(&mut connection).await {
                     guard.disarm();
                 }
-                let ttl = Duration::from_millis(connection.attachment.timeout_ms.into());
-                let detail = match lease.restore_delay(ttl) {
+                let detail = match lease.restore_delay() {
                     Some(_) => {
                         format!("the cluster was restored, and an earlier lease may still hold {path}")
                     }
@@ -182,7 +181,7 @@ impl CallerSession<'_> {
         loop {
             let mut own_change = pin!(own_changes.notified());
             let mut changes = Changes::new(self.coordinator(), self.identities);
-            let grace_ends_at = self.restore_delay(ttl).map(|delay| Instant::now() + delay);
+            let grace_ends_at = self.restore_delay().map(|delay| Instant::now() + delay);
             if grace_ends_at.is_none() && self.is_holder(contender, &mut changes)? {
                 return Ok(true);
             }

@@ -220,7 +220,7 @@ async fn ensure_config_is_published(frontend: &ZooKeeperFrontend) -> Result<(), 
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     let mut backoff = Backoff::default();
     loop {
-        match frontend.coordinator.sessions().connect(connect.clone()).await {
+        match frontend.coordinator.sessions().connect_zookeeper(connect.clone()).await {
             // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
             Err(error)
                 if error.kind == ErrorKind::Unavailable
@@ -448,7 +448,7 @@ impl RequestReader {
                 self.last_packet.record_ping();
                 let sessions = self.frontend.coordinator.sessions();
                 // After a restore, a create may wait in the inbox for longer than the client waits for this response.
-                if sessions.restore_grace().is_some() {
+                if sessions.restore_delay().is_some() {
                     sessions.heartbeat(self.attachment.session, self.attachment.epoch, 0);
                     return true;
                 }

@@ -10,7 +10,7 @@ from kazoo.client import KazooClient
 from support.cluster import Cluster
 from support.command_line import Quorate
 
-CONFLICT = 4
+CONFLICT, UNAVAILABLE = 4, 5
 
 
 @pytest.fixture
@@ -61,11 +61,12 @@ def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_
 
 def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, stack: ExitStack, work: Path) -> None:
     successor = stack.enter_context(Cluster(1))
-    with member.cli.holding("/job") as holder:
+    with member.cli.holding("/job", "--session-timeout=40s") as holder:
         back_up(member, work / "backup")
         member.kill(0)
         restore(successor, work / "backup")
-        with successor.cli.holding("/job"):
+        assert "restored" in successor.cli.expect(UNAVAILABLE, "lock", "/job", "--wait=100ms", "--", "true")
+        with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
 
 

@@ -34,7 +34,7 @@ use super::SessionKind;
 use crate::Sessions;
 use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
-use crate::restore_grace::may_take_lock;
+use crate::restore_grace::{may_take_lock, too_early_for_locks};
 
 /// Maximum number of requests taken from an inbox in one batch.
 pub(super) const BATCH_MAX: usize = 512;
@@ -194,10 +194,13 @@ impl SessionLoop {
             )));
             return Err(Detached);
         }
-        if may_take_lock(&operation)
-            && let Some(delay) = self.sessions.restore_delay(self.timeout)
+        let mut delay = may_take_lock(&operation).then(|| self.sessions.restore_delay()).flatten();
+        // A rejection delays no later request, such as a registration, but ZooKeeper's clients would soon give up.
+        while let Some(left) = delay
+            && (self.kind == SessionKind::ZooKeeper || !self.may_skip(number, acknowledged))
         {
-            tokio::time::sleep(delay).await;
+            tokio::time::sleep(left).await;
+            delay = self.sessions.restore_delay();
         }
         self.sessions.availability.ensure_serving().await.map_err(|error| self.end(error))?;
         let limits = &self.sessions.limits;
@@ -226,7 +229,7 @@ impl SessionLoop {
             .map_err(|error| self.end(error))?;
         // A flood of rejected writes must not fill the log, so this member replies by itself.
         if self.may_skip(number, acknowledged)
-            && let Some(error) = self.early_rejection(&command)
+            && let Some(error) = delay.map(too_early_for_locks).or_else(|| self.early_rejection(&command))
         {
             while !self.sessions.local.reject_write(self.id, number, error.clone(), limits.session_writes) {
                 self.progress.notified().await;

@@ -279,7 +279,7 @@ async fn move_shards(
         .changes
         .get_or_insert_with(|| Changes::new(&stream.coordinator, &[Identity::superuser()]));
     let is_watching = changes.watch(&taker.service.path()).and(changes.check_complete()).is_ok();
-    let step = match keeper.caller().restore_delay(stream.ttl) {
+    let step = match keeper.caller().restore_delay() {
         Some(_) => Err(Error::new(ErrorKind::Unavailable, RESTORED)),
         // Heartbeats renew a session with a stream, so the step may also take shards.
         None => Box::pin(taker.advance(true)).await,

@@ -101,13 +101,13 @@ impl Discovery {
         let veto = |view: &View, session| overdue_revocation(view, session, renewal.shards.as_ref());
         let mut holdings = Holdings::default();
         match self.locks().sessions().renew_unless(lease.key(), &veto).await {
-            // A tenth of the TTL is left for the caller to stop. A restored cluster waits for at most `GRACE`.
+            // A tenth of the TTL is left for the caller to stop. A restored cluster may wait only for `GRACE`.
             Ok(ttl_ms) => holdings.validity = (Duration::from_millis(ttl_ms.into()) * 9 / 10).min(GRACE),
             // The caller needs the response to learn what it must release.
             Err(error) if error.kind == ErrorKind::GuardFailed => holdings.warning = Some(error.detail),
             Err(error) => return Err(error),
         }
-        let grace = lease.restore_delay(ttl);
+        let grace = lease.restore_delay();
         let own_changes = self.coordinator().local().own_changes(lease.session);
         let mut changes = Changes::new(self.coordinator(), lease.identities);
         if grace.is_some() {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_core::access::acl::{self, AclEntry, Permissions};
+use quorate_core::access::acl::{AclEntry, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
 use quorate_core::operations::command::{Create, Operation};
@@ -108,12 +108,10 @@ impl<E: Extension> Keeper<E> {
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         // An item has the open ACL, so a client that can never acknowledge it could keep it from all others.
-        let node = coordinator.view().with_state(|state| state.node_image(path));
-        if node.is_some_and(|node| !acl::permits(&node.acl, Permissions::DELETE, &self.identities)) {
-            return Err(Error::new(
-                ErrorKind::NoAuth,
-                format!("a consumer needs DELETE permission on {path}"),
-            ));
+        let may_delete = |state: &State| state.permits_path(path, Permissions::DELETE, &self.identities);
+        if coordinator.view().with_state(may_delete) == Some(false) {
+            let detail = format!("a consumer needs DELETE permission on {path}");
+            return Err(Error::new(ErrorKind::NoAuth, detail));
         }
         let queue = stream.locks.0.work_queues.get_or_create(path.into(), WorkQueue::default);
         let mut place: Option<Place> = None;

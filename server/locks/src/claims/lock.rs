@@ -104,7 +104,7 @@ impl<E: Extension> Keeper<E> {
             let mut departures = None;
             let mut delay: Option<Duration> = None;
             let mut warning: Option<Error> = None;
-            match (predecessor, self.caller().restore_delay(stream.ttl)) {
+            match (predecessor, self.caller().restore_delay()) {
                 // The contender is first. The client may have lost its right to the lock while it waited.
                 (Ok(None), None) if !may_hold => return self.caller().check_may_take(&contender.lock),
                 // A client without the right keeps the lock only if it has certainly held it on the earlier stream.

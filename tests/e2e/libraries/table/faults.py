@@ -176,8 +176,6 @@ def restore(deployment: Deployment) -> Steps:
     shutil.rmtree(deployment.data)
     member = ["--member-id=1", f"--client-listen={cluster.endpoints[0]}", f"--peer-listen={cluster.peers[0]}"]
     run(os.environ["QUORATED"], "restore", f"--snapshot={snapshot}", f"--data-dir={deployment.data}", *member)
-    # The manual requires this wait if holders keep running.
-    time.sleep(TTL)
     cluster.restart(0)
     yield
 
