@@ -13,6 +13,9 @@ use crate::fence::{self, Fence};
 use crate::outage::Outage;
 use crate::values::{parse_duration, parse_node_path};
 
+/// The limit on the attempt that follows a timeout, in case the cluster is unreachable.
+const LAST_ATTEMPT: Duration = Duration::from_secs(1);
+
 /// Run a command while holding a lock.
 ///
 /// The command receives the fencing token in QUORATE_FENCING_TOKEN. To fence a write, add the line "guard
@@ -28,6 +31,7 @@ pub struct LockArguments {
     #[arg(value_parser = parse_node_path)]
     path: String,
     /// Wait for the lock at most this long, then exit with code 4. With 0s, exit at once if the lock is held.
+    /// The code is 5 if a restored cluster grants no lock yet.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -87,7 +91,9 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
             Some(Duration::ZERO) => lock(&client).try_acquire().await,
             Some(wait) => match lock(&client).acquire_within(wait).await? {
                 // The last attempt tells another holder from a restored cluster, which grants no lock yet.
-                None => lock(&client).try_acquire().await,
+                None => {
+                    tokio::time::timeout(LAST_ATTEMPT, lock(&client).try_acquire()).await.unwrap_or(Ok(None))
+                }
                 guard => Ok(guard),
             },
             None => {

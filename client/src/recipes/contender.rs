@@ -27,6 +27,7 @@ use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_core::watches::change::EventKind;
 
 use super::resumable::Resumable;
+use super::retries::Retries;
 use super::{child_path, nearest};
 use crate::calls::{Children, Created, ListCall};
 use crate::client::Client;
@@ -56,11 +57,11 @@ impl Contender {
     /// Joins the wait queue of a lock or election by creating an ephemeral sequential node under `parent`.
     /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::new("cannot join the queue yet", parent);
         loop {
             match Contender::try_join(client, parent, data.clone()).await {
-                Err(Error::Refused { error, .. }) if error.kind == ErrorKind::Unavailable => {
-                    backoff.wait().await
+                Err(error @ Error::Refused { .. }) if error.kind() == ErrorKind::Unavailable => {
+                    retries.wait_after(error, false).await?
                 }
                 outcome => return outcome,
             }

@@ -198,12 +198,21 @@ fn a_restored_cluster_grants_nothing_while_earlier_leases_are_valid() -> Result<
     on_one_member(async |cluster, _| {
         let snapshot = cluster.base_dir().join("snapshot").display().to_string();
         assert!(cluster.quorate(&["snapshot", "save", &snapshot]).await?.status.success());
-        let mut old = Caller::register(cluster, "a", 1, SHORT_MS).await;
+        let mut old = Caller::register(cluster, "a", 1, LONG_MS).await;
         let grant = old.grant().await;
         let valid_until = Instant::now() + Duration::from_millis(old.renew().await.valid_ms.into());
         restore(cluster, &snapshot).await?;
-        assert!(Caller::register(cluster, "b", 1, SHORT_MS).await.grant().await.token > grant.token);
-        assert!(valid_until < Instant::now());
+        let shard = async {
+            assert!(Caller::register(cluster, "b", 1, SHORT_MS).await.grant().await.token > grant.token);
+            Instant::now()
+        };
+        let lock = async {
+            let request = v1::AcquireRequest { path: "/lock".into(), ttl_ms: SHORT_MS, ..Default::default() };
+            LocksClient::new(channel(cluster, 1)).acquire(request).await.expect("the call waits");
+            Instant::now()
+        };
+        let (shard_at, lock_at) = tokio::join!(shard, lock);
+        assert!(valid_until < shard_at.min(lock_at));
         Ok(())
     })
 }

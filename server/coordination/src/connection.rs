@@ -96,10 +96,16 @@ pub enum Opened {
     Earlier((SessionId, [u8; 16])),
 }
 
+/// Who uses a session's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SessionKind {
+pub enum SessionKind {
+    /// A gRPC client that runs its own recipes.
     Plain,
+    /// A client of ZooKeeper's protocol.
     ZooKeeper,
+    /// The member, for a unary call. It checks by itself whether a lock may be granted.
+    Lease,
+    /// A gRPC client whose locks and nodes the member keeps.
     WithClaims,
 }
 
@@ -114,11 +120,6 @@ impl Sessions {
         self.connect_as(connect, SessionKind::Plain).await
     }
 
-    /// Like [`Sessions::connect`], for a client of ZooKeeper's protocol.
-    pub async fn connect_zookeeper(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
-        self.connect_as(connect, SessionKind::ZooKeeper).await
-    }
-
     /// Like [`Sessions::connect`], for a session with claims. While the disks are full, the connection is
     /// [read-only](Connection::read_only).
     pub async fn connect_with_claims(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
@@ -128,7 +129,12 @@ impl Sessions {
         }
     }
 
-    async fn connect_as(self: &Arc<Self>, connect: Connect, kind: SessionKind) -> Result<Connection, Error> {
+    /// Like [`Sessions::connect`], for any kind of session.
+    pub async fn connect_as(
+        self: &Arc<Self>,
+        connect: Connect,
+        kind: SessionKind,
+    ) -> Result<Connection, Error> {
         match self.connect_with(connect, kind, None).await? {
             Opened::Now(connection) => Ok(*connection),
             Opened::Earlier(_) => unreachable!("only a request id identifies an earlier attempt"),
@@ -240,7 +246,7 @@ impl Sessions {
         connect: Connect,
         request: RequestId,
     ) -> Result<Opened, Error> {
-        let result = self.connect_with(connect, SessionKind::Plain, Some(request.clone())).await;
+        let result = self.connect_with(connect, SessionKind::Lease, Some(request.clone())).await;
         // No retry with this id can succeed. Unlike a write, an earlier session ends by itself, so a new id is safe.
         if result.is_err() && self.local.with_state(|state| state.is_request_expired(&request)) {
             let detail = "the request id is too old to resume its lease; call again with a new id";
@@ -277,7 +283,7 @@ impl Sessions {
     ) -> Result<Operation, Error> {
         let member = self.member;
         let admitted = match kind {
-            SessionKind::Plain | SessionKind::ZooKeeper => {
+            SessionKind::Plain | SessionKind::ZooKeeper | SessionKind::Lease => {
                 self.local.admit_session(identities).map(|()| Operation::OpenSession { timeout_ms, member })
             }
             SessionKind::WithClaims => self

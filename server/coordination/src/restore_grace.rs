@@ -20,6 +20,9 @@ use crate::Sessions;
 const GRACE_MS: i64 = 30_000;
 /// The length of the period.
 pub const GRACE: Duration = Duration::from_millis(GRACE_MS.unsigned_abs());
+/// The longest session timeout with default settings. The actual limit is no guide, because some applications advise
+/// setting it to hours.
+const LOCK_DELAY_MS: i64 = 40_000;
 
 /// The result of [`State::restore_point`], once it is complete.
 #[derive(Debug, Default)]
@@ -49,10 +52,15 @@ impl Sessions {
         self.period_after_restore(GRACE_MS)
     }
 
-    /// Returns for how long no session gets a lock or a shard. A restore drops all locks, while their holders may trust
-    /// their last renewals for a whole session timeout, or for [`GRACE`] if they have a lease.
+    /// Returns for how long no session gets a lock or a shard. A restore drops all locks, while their holders may still
+    /// trust their last renewals.
     pub fn restore_delay(&self) -> Option<Duration> {
-        Some(self.period_after_restore(GRACE_MS.max(self.limits.session_timeout_max_ms.into()))?.left)
+        Some(self.period_after_restore(LOCK_DELAY_MS)?.left)
+    }
+
+    /// Returns the [`Sessions::restore_delay`] if a client may take the success of `operation` for a lock.
+    pub fn restore_delay_of(&self, operation: &Operation) -> Option<Duration> {
+        may_take_lock(operation).then(|| self.restore_delay())?
     }
 
     fn period_after_restore(&self, length_ms: i64) -> Option<Grace> {
@@ -70,8 +78,8 @@ impl Sessions {
 }
 
 /// Returns the rejection of an ephemeral node while this much of [`Sessions::restore_delay`] is left.
-pub(crate) fn too_early_for_locks(left: Duration) -> Error {
-    let seconds = left.as_secs() + 1;
+pub fn too_early_for_locks(left: Duration) -> Error {
+    let seconds = left.as_millis().div_ceil(1000);
     let detail = format!(
         "the cluster was restored, and earlier holders may still hold their locks; retry in {seconds} s"
     );
@@ -80,7 +88,7 @@ pub(crate) fn too_early_for_locks(left: Duration) -> Error {
 
 /// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, but in the
 /// registry only a shard's contender is. Instances must return within the grace period.
-pub(crate) fn may_take_lock(operation: &Operation) -> bool {
+fn may_take_lock(operation: &Operation) -> bool {
     let is_lock = |Create { path, mode, .. }: &Create| {
         mode.is_ephemeral() && (!is_within(path, layout::ROOT) || layout::is_in_shards(path))
     };

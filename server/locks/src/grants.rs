@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_coordination::connection::{Connection, Opened};
 use quorate_coordination::inbox::Incoming;
+use quorate_coordination::restore_grace::too_early_for_locks;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
@@ -68,6 +69,10 @@ pub enum IfDeleted {
 impl NewLease<'_> {
     /// Creates an ephemeral node, and returns its lease and stat.
     pub async fn create(self, create: Create) -> Result<(Granted, Stat), Error> {
+        let operation = Operation::Create(create);
+        if let Some(left) = self.locks.coordinator().sessions().restore_delay_of(&operation) {
+            return Err(too_early_for_locks(left));
+        }
         let sessions = self.locks.sessions();
         let (opened, guard) = sessions.open(self.ttl_ms, self.request.as_ref(), self.identities).await?;
         let has_created =
@@ -76,7 +81,6 @@ impl NewLease<'_> {
         let lease = self.lease(&connection);
         // A retry must neither create a second node, nor undo the deletion of the first.
         if !has_created && lease.nodes().is_empty() {
-            let operation = Operation::Create(create);
             let outcome = Committer(self.locks.coordinator())
                 .write(self.identities, Some(&mut connection), &operation, None)
                 .await;

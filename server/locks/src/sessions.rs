@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_coordination::connection::{Connect, Connection, Opened};
+use quorate_coordination::connection::{Connect, Connection, Opened, SessionKind};
 use quorate_coordination::{Coordinator, View};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
@@ -53,7 +53,7 @@ impl LeaseSessions {
         if let Some(request) = request {
             return Ok((sessions.open_session_once(connect, request.clone()).await?, guard(None)));
         }
-        let connection = sessions.connect(connect).await?;
+        let connection = sessions.connect_as(connect, SessionKind::Lease).await?;
         let key = (connection.attachment.session, connection.attachment.password);
         Ok((Opened::Now(Box::new(connection)), guard(Some(key))))
     }
@@ -75,7 +75,8 @@ impl LeaseSessions {
         match opened {
             Opened::Now(connection) => Ok(*connection),
             Opened::Earlier(key) => {
-                self.coordinator.sessions().connect(connect_request(Some(key), ttl_ms, identities)).await
+                let connect = connect_request(Some(key), ttl_ms, identities);
+                self.coordinator.sessions().connect_as(connect, SessionKind::Lease).await
             }
         }
     }

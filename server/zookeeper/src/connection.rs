@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_coordination::client_memory::Charge;
-use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::connection::{Connect, Connection, SessionKind};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{OutboxReader, Outgoing};
 use quorate_coordination::serving::Serving;
@@ -220,7 +220,7 @@ async fn ensure_config_is_published(frontend: &ZooKeeperFrontend) -> Result<(), 
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     let mut backoff = Backoff::default();
     loop {
-        match frontend.coordinator.sessions().connect_zookeeper(connect.clone()).await {
+        match frontend.coordinator.sessions().connect_as(connect.clone(), SessionKind::ZooKeeper).await {
             // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
             Err(error)
                 if error.kind == ErrorKind::Unavailable

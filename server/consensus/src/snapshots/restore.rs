@@ -75,9 +75,8 @@ pub fn restore(
 pub fn warn_of_losses() {
     // Nothing records the locks that were taken after the state, so no restore can protect them.
     tracing::warn!(
-        "the new cluster has no sessions, so it grants locks that clients of the old one may still believe in. \
-         Start it only once the old cluster has been stopped for the longest session timeout (for Consul's \
-         sessions, twice the TTL plus the lock-delay), or stop those clients first"
+        "the new cluster has no sessions, and clients of the old one may still believe in their locks, so it grants \
+         none for 40 s. First stop the clients that have a longer session timeout, or a Consul session"
     );
     tracing::warn!(
         "roles return to the saved state, and access that was revoked after the end of the snapshot or backup is valid again"

@@ -34,7 +34,7 @@ use super::SessionKind;
 use crate::Sessions;
 use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
-use crate::restore_grace::{may_take_lock, too_early_for_locks};
+use crate::restore_grace::too_early_for_locks;
 
 /// Maximum number of requests taken from an inbox in one batch.
 pub(super) const BATCH_MAX: usize = 512;
@@ -194,7 +194,8 @@ impl SessionLoop {
             )));
             return Err(Detached);
         }
-        let mut delay = may_take_lock(&operation).then(|| self.sessions.restore_delay()).flatten();
+        let mut delay =
+            self.sessions.restore_delay_of(&operation).filter(|_| self.kind != SessionKind::Lease);
         // A rejection delays no later request, such as a registration, but ZooKeeper's clients would soon give up.
         while let Some(left) = delay
             && (self.kind == SessionKind::ZooKeeper || !self.may_skip(number, acknowledged))

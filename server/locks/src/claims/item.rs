@@ -118,6 +118,12 @@ impl<E: Extension> Keeper<E> {
         let mut is_current = false;
         let mut lost_races: u32 = 0;
         while self.latest().intent == Intent::Hold {
+            // A consumer from before a restore may still work on any item.
+            if let Some(left) = self.caller().restore_delay() {
+                self.post(Notice { state: ClaimState::Waiting, ..Notice::default() });
+                self.wait(tokio::time::sleep(left), None).await;
+                continue;
+            }
             let caller = Caller { identities: &self.identities, session: Some(stream.key.0) };
             let skip = lost_races.checked_sub(2).map_or(0, |more| 1 << more.min(SKIP_EXPONENT_MAX));
             let is_first = place.as_ref().is_some_and(Place::is_first);

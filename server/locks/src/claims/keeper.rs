@@ -96,6 +96,12 @@ impl<E: Extension> Keeper<E> {
 
     async fn keep_node(&mut self, create: Create) -> Result<(), Error> {
         let operation = Operation::Create(create);
+        // The application may use the node as a lock.
+        while self.should_create()
+            && let Some(left) = self.stream.coordinator.sessions().restore_delay_of(&operation)
+        {
+            Box::pin(self.wait(tokio::time::sleep(left), None)).await;
+        }
         if self.should_create() {
             let written =
                 Box::pin(self.stream.committer().write(&self.identities, None, &operation, None)).await?;

@@ -176,8 +176,10 @@ def restore(deployment: Deployment) -> Steps:
     shutil.rmtree(deployment.data)
     member = ["--member-id=1", f"--client-listen={cluster.endpoints[0]}", f"--peer-listen={cluster.peers[0]}"]
     run(os.environ["QUORATED"], "restore", f"--snapshot={snapshot}", f"--data-dir={deployment.data}", *member)
+    locks_at = time.monotonic() + 40
     cluster.restart(0)
     yield
+    assert not deployment.nodes(PRESENCE) or time.monotonic() > locks_at, "an earlier holder may rely on this node"
 
 
 def paused(deployment: Deployment) -> Steps:
@@ -223,7 +225,7 @@ FAULTS = {
     "killed_member": Fault(killed_member, Setup(members=3), starts_more=True),
     "full_disks": Outage(full_disks, Setup(has_small_disk=True), seconds=2 * TTL),
     "frozen_member": Fault(frozen_member, Setup(members=3)),
-    "restore": Fault(restore, seconds=0, takes=HOLDINGS, accepts_writes=False, rewinds=True),
+    "restore": Fault(restore, seconds=3 * TTL, takes=HOLDINGS, accepts_writes=False, rewinds=True),
     "cut_off_member": Fault(cut_off_member, Setup(members=3)),
     "isolated_member": Fault(isolated_member, Setup(members=3, has_peer_proxy=True)),
     "frozen_cluster": Fault(
