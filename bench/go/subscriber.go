@@ -60,13 +60,9 @@ func followWatch(ctx context.Context, s *subscriber) error {
 	})
 }
 
-// followRing opens the two streams with which the Go and Java libraries of 0.7.0 follow a service.
 func followRing(ctx context.Context, s *subscriber) error {
 	conn, err := dialGRPC(ctx, s.member.grpc, grpc.WithContextDialer(s.dial))
 	if err != nil {
-		return err
-	}
-	if _, err := pb.NewShardsClient(conn).Watch(ctx, &pb.WatchShardsRequest{Service: s.service}); err != nil {
 		return err
 	}
 	request := message{}.withString(2, s.service) // service

@@ -22,8 +22,6 @@ impl Registry {
     /// # }
     /// ```
     ///
-    /// Members and SDKs before 0.3.0 ignore routes, so set them only after all have been upgraded.
-    ///
     /// # Errors
     /// Fails with `BadArguments` or `TooLarge` if a field is invalid, and with `NoAuth` if the client may not
     /// write the policy. Also fails if the session has ended.
@@ -36,8 +34,7 @@ impl Registry {
         self.set_policy_part(&service, &service.routes_path(), &parts).await
     }
 
-    /// Replaces the policy's options for keys, and keeps its other settings. SDKs up to 0.3.0 ignore these options,
-    /// so set a fixed number of points only after all have been upgraded.
+    /// Replaces the policy's options for keys, and keeps its other settings.
     ///
     /// # Errors
     /// Same as [`Registry::set_routes`]. A fixed number of points fails with `BadArguments` below cluster version 4,
@@ -52,7 +49,6 @@ impl Registry {
     }
 
     /// Sets or removes the names that the service's instances must prove, and keeps the policy's other settings.
-    /// SDKs up to 0.4.0 ignore the identity, and keep connecting in plaintext.
     ///
     /// # Errors
     /// Same as [`Registry::set_routes`]. An identity fails with `BadArguments` below cluster version 5.

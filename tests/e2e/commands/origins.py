@@ -5,11 +5,12 @@ import json
 import os
 import threading
 import uuid
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import ThreadingHTTPServer
 from urllib.request import Request, urlopen
 
 from support.polling import eventually
 from support.programs import spawn
+from support.web_server import QuietHandler
 
 
 class Origin:
@@ -159,7 +160,7 @@ class Kubernetes(Origin):
             self.changed.notify_all()
 
 
-class ApiServer(BaseHTTPRequestHandler):
+class ApiServer(QuietHandler):
     """Lists one Service, and streams its EndpointSlice. tests/third_party/kubernetes uses a real API server."""
 
     def do_GET(self) -> None:
@@ -186,6 +187,3 @@ class ApiServer(BaseHTTPRequestHandler):
         self.send_response(status)
         self.end_headers()
         self.wfile.write(json.dumps(document).encode())
-
-    def log_message(self, *_: object) -> None:
-        pass

@@ -7,13 +7,14 @@ import subprocess
 import threading
 import time
 import uuid
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import ThreadingHTTPServer
 
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from support.cluster import Cluster
+from support.web_server import QuietHandler
 
 
 class Issuer(ThreadingHTTPServer):
@@ -53,7 +54,7 @@ class Issuer(ThreadingHTTPServer):
         return self.issued[-1]
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     def do_GET(self):
         issuer = self.server
         if issuer.is_down or self.headers["Authorization"] != "Bearer for-fetching":
@@ -67,9 +68,6 @@ class Handler(BaseHTTPRequestHandler):
         }
         body = json.dumps(documents[self.path]).encode()
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
-
-    def log_message(self, *_):
-        pass
 
 
 @pytest.fixture

@@ -3,9 +3,11 @@
 import json
 import threading
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import ThreadingHTTPServer
 from typing import Any, Self
 from urllib.parse import parse_qs, urlsplit
+
+from support.web_server import QuietHandler
 
 Document = dict[str, Any]
 WATCH_SECONDS = 15
@@ -51,7 +53,7 @@ class ApiServer(ThreadingHTTPServer):
         return []
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     server: ApiServer
 
     def do_GET(self) -> None:
@@ -69,9 +71,6 @@ class Handler(BaseHTTPRequestHandler):
             elif api.changed.wait_for(lambda: api.version > int(query["resourceVersion"][0]), WATCH_SECONDS):
                 for each in api.objects(name):
                     self._send({"type": "MODIFIED", "object": each})
-
-    def log_message(self, *_: object) -> None:
-        pass
 
     def _send(self, document: Document) -> None:
         self.wfile.write(json.dumps(document).encode() + b"\n")
