@@ -176,6 +176,8 @@ def restore(deployment: Deployment) -> Steps:
     shutil.rmtree(deployment.data)
     member = ["--member-id=1", f"--client-listen={cluster.endpoints[0]}", f"--peer-listen={cluster.peers[0]}"]
     run(os.environ["QUORATED"], "restore", f"--snapshot={snapshot}", f"--data-dir={deployment.data}", *member)
+    # A lock counts as free here once its node is gone, so its holder must have stopped by then.
+    time.sleep(TTL)
     locks_at = time.monotonic() + 40
     cluster.restart(0)
     yield
