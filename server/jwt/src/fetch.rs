@@ -10,6 +10,7 @@ use http::header::ACCEPT;
 use http::{StatusCode, Uri};
 use quorate_core::text::human::root_cause;
 use quorate_runtime::threads::blocking_io;
+use reqwest::Url;
 use reqwest::redirect::Policy;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -80,9 +81,8 @@ async fn send(url: &Uri, settings: &IssuerSettings) -> Result<Vec<u8>, Failure> 
         .build()?;
     let mut request =
         client.get(url.to_string()).header(ACCEPT, "application/json, application/jwk-set+json");
-    // A discovery document may name any host, which must not get the token.
-    let configured = parse_url(&settings.url())?;
-    let is_configured = (url.scheme(), url.authority()) == (configured.scheme(), configured.authority());
+    // A discovery document may name any host, which must not get the token. Kubernetes adds the default port.
+    let is_configured = Url::parse(&url.to_string())?.origin() == Url::parse(&settings.url())?.origin();
     if let Some(path) = settings.token_file.clone().filter(|_| is_configured) {
         request = request.bearer_auth(blocking_io(move || read_text(&path)).await?.trim());
     }
