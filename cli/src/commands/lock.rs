@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate::recipes::Lock;
 use quorate::{Client, ErrorKind};
+use tokio::time::timeout;
 
 use crate::child;
 use crate::context::Context;
@@ -91,9 +92,7 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
             Some(Duration::ZERO) => lock(&client).try_acquire().await,
             Some(wait) => match lock(&client).acquire_within(wait).await? {
                 // The last attempt tells another holder from a restored cluster, which grants no lock yet.
-                None => {
-                    tokio::time::timeout(LAST_ATTEMPT, lock(&client).try_acquire()).await.unwrap_or(Ok(None))
-                }
+                None => timeout(LAST_ATTEMPT, lock(&client).try_acquire()).await.unwrap_or(Ok(None)),
                 guard => Ok(guard),
             },
             None => {

@@ -73,8 +73,7 @@ pub struct Report {
     pub leader: Option<u64>,
     /// The index of the last log entry that the member has applied.
     pub applied_index: u64,
-    /// Whether the report contains only the release, term, leader and applied index. Older releases do not
-    /// send the other fields to peers.
+    /// Whether the member is still starting, and so reports only its release, term, leader and applied index.
     pub is_partial: bool,
     /// The member's uptime in milliseconds.
     pub uptime_ms: u64,
@@ -95,7 +94,7 @@ pub struct Report {
     pub memory: Option<[u64; 2]>,
     /// The number of files that the member has open, and its open file limit.
     pub files: Option<[u64; 2]>,
-    /// The member's disk and network measurements; `None` before release 0.3.0.
+    /// The member's disk and network measurements, if it reports them.
     pub diagnostics: Option<Diagnostics>,
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::connection::{Connect, Connection, SessionKind};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::reply::Attachment;
@@ -89,7 +89,7 @@ pub async fn connect(
         };
         let serving = incarnation.clone();
         incarnation.spawn(async move {
-            let outcome = coordinator.sessions().connect(hello).await;
+            let outcome = coordinator.sessions().connect(hello, SessionKind::Plain).await;
             if !serving.is_alive() {
                 return;
             }

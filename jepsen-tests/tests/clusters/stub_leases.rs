@@ -204,15 +204,14 @@ fn a_restored_cluster_grants_nothing_while_earlier_leases_are_valid() -> Result<
         restore(cluster, &snapshot).await?;
         let shard = async {
             assert!(Caller::register(cluster, "b", 1, SHORT_MS).await.grant().await.token > grant.token);
-            Instant::now()
+            assert!(valid_until < Instant::now());
         };
         let lock = async {
             let request = v1::AcquireRequest { path: "/lock".into(), ttl_ms: SHORT_MS, ..Default::default() };
             LocksClient::new(channel(cluster, 1)).acquire(request).await.expect("the call waits");
-            Instant::now()
+            assert!(valid_until < Instant::now());
         };
-        let (shard_at, lock_at) = tokio::join!(shard, lock);
-        assert!(valid_until < shard_at.min(lock_at));
+        tokio::join!(shard, lock);
         Ok(())
     })
 }

@@ -6,7 +6,7 @@ use jepsen_tests::simulation::link_faults::LinkChange;
 use jepsen_tests::simulation::network::Conditions;
 use jepsen_tests::simulation::workload::write_bytes;
 use quorate_consensus::leadership::Reason;
-use quorate_coordination::connection::Connect;
+use quorate_coordination::connection::{Connect, SessionKind};
 use quorate_coordination::inbox::Incoming;
 use quorate_coordination::outbox::Outgoing;
 use quorate_core::id::{WriteNumber, Zxid};
@@ -128,7 +128,7 @@ async fn only_a_new_write_saves_the_next_read_its_quorum_round() {
     let (acknowledged, identities) = (WriteNumber(0), Vec::new());
     let connect =
         Connect { resume: None, timeout_ms: 30_000, last_zxid_seen: Zxid(0), acknowledged, identities };
-    let mut connection = follower.sessions().connect(connect).await.expect("a session");
+    let mut connection = follower.sessions().connect(connect, SessionKind::Plain).await.expect("a session");
     let send_pair = async |number: u64| {
         let operation = create(&format!("/{number}"));
         let write = Incoming::Write { number: WriteNumber(number), acknowledged, operation };

@@ -116,28 +116,19 @@ impl Sessions {
     /// `MemberBehind` if the client has seen a later zxid than this member has applied; `SessionExpired` for
     /// an unknown session or a wrong password; `Unavailable` without a quorum; `Overloaded` if a new
     /// session would exceed a limit.
-    pub async fn connect(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
-        self.connect_as(connect, SessionKind::Plain).await
+    pub async fn connect(self: &Arc<Self>, connect: Connect, kind: SessionKind) -> Result<Connection, Error> {
+        match self.connect_with(connect, kind, None).await? {
+            Opened::Now(connection) => Ok(*connection),
+            Opened::Earlier(_) => unreachable!("only a request id identifies an earlier attempt"),
+        }
     }
 
     /// Like [`Sessions::connect`], for a session with claims. While the disks are full, the connection is
     /// [read-only](Connection::read_only).
     pub async fn connect_with_claims(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
         match self.replica.write_rejection() {
-            None => self.connect_as(connect, SessionKind::WithClaims).await,
+            None => self.connect(connect, SessionKind::WithClaims).await,
             Some(why) => self.connect_read_only(connect, Error::new(ErrorKind::Overloaded, why)).await,
-        }
-    }
-
-    /// Like [`Sessions::connect`], for any kind of session.
-    pub async fn connect_as(
-        self: &Arc<Self>,
-        connect: Connect,
-        kind: SessionKind,
-    ) -> Result<Connection, Error> {
-        match self.connect_with(connect, kind, None).await? {
-            Opened::Now(connection) => Ok(*connection),
-            Opened::Earlier(_) => unreachable!("only a request id identifies an earlier attempt"),
         }
     }
 

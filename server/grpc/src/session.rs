@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_coordination::auth::merge_identities;
-use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::connection::{Connect, Connection, SessionKind};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::limits::too_large;
 use quorate_coordination::outbox::{Outbox, Outgoing};
@@ -110,7 +110,7 @@ impl v1::session_server::Session for SessionService {
             let sessions = self.context.coordinator.sessions();
             let connected = match connect_request.with_claims {
                 true => sessions.connect_with_claims(connect).await,
-                false => sessions.connect(connect).await,
+                false => sessions.connect(connect, SessionKind::Plain).await,
             };
             connected.map(|connection| (connection, identities))
         };

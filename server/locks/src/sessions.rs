@@ -53,7 +53,7 @@ impl LeaseSessions {
         if let Some(request) = request {
             return Ok((sessions.open_session_once(connect, request.clone()).await?, guard(None)));
         }
-        let connection = sessions.connect_as(connect, SessionKind::Lease).await?;
+        let connection = sessions.connect(connect, SessionKind::Lease).await?;
         let key = (connection.attachment.session, connection.attachment.password);
         Ok((Opened::Now(Box::new(connection)), guard(Some(key))))
     }
@@ -76,7 +76,7 @@ impl LeaseSessions {
             Opened::Now(connection) => Ok(*connection),
             Opened::Earlier(key) => {
                 let connect = connect_request(Some(key), ttl_ms, identities);
-                self.coordinator.sessions().connect_as(connect, SessionKind::Lease).await
+                self.coordinator.sessions().connect(connect, SessionKind::Lease).await
             }
         }
     }

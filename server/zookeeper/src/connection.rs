@@ -220,7 +220,7 @@ async fn ensure_config_is_published(frontend: &ZooKeeperFrontend) -> Result<(), 
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     let mut backoff = Backoff::default();
     loop {
-        match frontend.coordinator.sessions().connect_as(connect.clone(), SessionKind::ZooKeeper).await {
+        match frontend.coordinator.sessions().connect(connect.clone(), SessionKind::ZooKeeper).await {
             // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
             Err(error)
                 if error.kind == ErrorKind::Unavailable

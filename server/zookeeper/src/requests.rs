@@ -14,9 +14,6 @@ use quorate_proto::zookeeper::records::{opcode, read_acl};
 
 use super::authentication::SaslReply;
 
-/// The opcode of a SASL request.
-const SASL: i32 = 102;
-
 /// The id shared by all watches of a connection. ZooKeeper's events identify a watch only by its path.
 const WATCH: WatchId = WatchId(0);
 
@@ -221,7 +218,7 @@ fn decode_body(
             let credential = reader.buffer()?.unwrap_or_default();
             Ok((DecodedRequest::Auth { scheme, credential }, ResponseType::Empty))
         }
-        SASL => Ok((DecodedRequest::Sasl(reader.buffer()?.unwrap_or_default()), ResponseType::Empty)),
+        opcode::SASL => Ok((DecodedRequest::Sasl(reader.buffer()?.unwrap_or_default()), ResponseType::Empty)),
         opcode::PING => Ok((DecodedRequest::Ping, ResponseType::Empty)),
         opcode::RECONFIG => {
             let (joining, leaving) = (reader.nullable_string()?, reader.nullable_string()?);

@@ -6,9 +6,7 @@ release's `quorate` stands for its Rust SDK, and WHEEL can name its Python SDK.
 
 import os
 import signal
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -59,24 +57,16 @@ def test_shards_move_between_the_generations(cluster, drivers):
     assert_exclusive(drivers)
 
 
-@contextmanager
 def calling(drivers, holders):
     """Calls the service during the block. Each call must reach its key's holder."""
     expected = workload.holders_of_keys(holders)
     eventually(lambda: [workload.route(driver) for driver in drivers], [expected] * len(drivers))
-    stop = threading.Event()
 
-    def call(driver):
+    def call(driver, stop):
         while not stop.wait(0.2):
             assert workload.route(driver) == expected, driver
 
-    with ThreadPoolExecutor() as pool:
-        callers = pool.map(call, drivers)
-        try:
-            yield
-        finally:
-            stop.set()
-        list(callers)
+    return workload.working(drivers, call)
 
 
 def roll(cluster, drivers, programs):

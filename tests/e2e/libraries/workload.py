@@ -1,9 +1,9 @@
 """What the drivers do while a test injects faults, and what must be true afterwards."""
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 import grpc
 import xxhash
@@ -84,11 +84,22 @@ def route(driver: Driver, command: str = "call", service: str = "orders") -> lis
 
 
 @contextmanager
-def writing(drivers: list[Driver]) -> Iterator[None]:
-    """Writes during the block. Each write must succeed, take effect once, and be reported once by the watch."""
+def working(drivers: list[Driver], work: Callable[[Driver, threading.Event], None]) -> Iterator[None]:
+    """Runs `work` for each driver during the block. The event tells it to stop."""
     stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        workers = pool.map(lambda driver: work(driver, stop), drivers)
+        try:
+            yield
+        finally:
+            stop.set()
+        list(workers)
 
-    def write(driver: Driver) -> None:
+
+def writing(drivers: list[Driver]) -> AbstractContextManager[None]:
+    """Writes during the block. Each write must succeed, take effect once, and be reported once by the watch."""
+
+    def write(driver: Driver, stop: threading.Event) -> None:
         count = 0
         while not stop.wait(0.1):
             count += 1
@@ -97,10 +108,4 @@ def writing(drivers: list[Driver]) -> Iterator[None]:
         assert count > 0
         eventually(lambda: driver.changes, [(f"/{driver}", number + 1) for number in range(count)])
 
-    with ThreadPoolExecutor() as pool:
-        writers = pool.map(write, drivers)
-        try:
-            yield
-        finally:
-            stop.set()
-        list(writers)
+    return working(drivers, write)

@@ -10,9 +10,6 @@ const ANY_VERSION: i32 = -1;
 /// The `addWatch` mode for a persistent watch on a node and all its descendants.
 const PERSISTENT_RECURSIVE: i32 = 1;
 
-/// The opcode of a step of SASL authentication.
-const SASL: i32 = 102;
-
 /// An encoded request, without its xid.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -43,7 +40,7 @@ impl Request {
 
     /// Creates one step of a SASL exchange.
     pub fn sasl(token: &[u8]) -> Request {
-        let mut request = Request::bare(SASL);
+        let mut request = Request::bare(opcode::SASL);
         put_buffer(&mut request.body, Some(token));
         request
     }
