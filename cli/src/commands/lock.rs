@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use quorate::recipes::Lock;
 use quorate::{Client, ErrorKind};
-use tokio::time::timeout;
 
 use crate::child;
 use crate::context::Context;
@@ -13,9 +12,6 @@ use crate::failure::{DENIED, Failure, Outcome};
 use crate::fence::{self, Fence};
 use crate::outage::Outage;
 use crate::values::{parse_duration, parse_node_path};
-
-/// The limit on the attempt that follows a timeout, in case the cluster is unreachable.
-const LAST_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// Run a command while holding a lock.
 ///
@@ -32,7 +28,6 @@ pub struct LockArguments {
     #[arg(value_parser = parse_node_path)]
     path: String,
     /// Wait for the lock at most this long, then exit with code 4. With 0s, exit at once if the lock is held.
-    /// The code is 5 if a restored cluster grants no lock yet.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -86,15 +81,17 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     let LockArguments { path, wait, run } = arguments;
     let mut client = run.open_session(context).await?;
     let lock = |client: &Client| Lock::new(client, &path).data(run.contender());
-    let failed = |error: quorate::Error| Failure::from_client(&error, &path);
+    let failed = |error| match error {
+        // A restored cluster grants no lock while an earlier holder may have it.
+        quorate::Error::Refused { error, .. } if error.kind == ErrorKind::Unavailable => {
+            Failure::conflict(error.detail)
+        }
+        error => Failure::from_client(&error, &path),
+    };
     let acquired = child::unless_stopped(async {
         match wait {
             Some(Duration::ZERO) => lock(&client).try_acquire().await,
-            Some(wait) => match lock(&client).acquire_within(wait).await? {
-                // The last attempt tells another holder from a restored cluster, which grants no lock yet.
-                None => timeout(LAST_ATTEMPT, lock(&client).try_acquire()).await.unwrap_or(Ok(None)),
-                guard => Ok(guard),
-            },
+            Some(wait) => lock(&client).acquire_within(wait).await,
             None => {
                 contend(context, &mut client, async |client| lock(client).acquire().await).await.map(Some)
             }

@@ -10,7 +10,7 @@ from kazoo.client import KazooClient
 from support.cluster import Cluster
 from support.command_line import Quorate
 
-CONFLICT, UNAVAILABLE = 4, 5
+CONFLICT = 4
 
 
 @pytest.fixture
@@ -65,7 +65,8 @@ def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, st
         back_up(member, work / "backup")
         member.kill(0)
         restore(successor, work / "backup")
-        assert "restored" in successor.cli.expect(UNAVAILABLE, "lock", "/job", "--wait=100ms", "--", "true")
+        assert "restored" in successor.cli.expect(CONFLICT, "lock", "/job", "--wait=0s", "--", "true")
+        successor.cli.expect(CONFLICT, "lock", "/job", "--wait=2s", "--", "true")
         with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
 

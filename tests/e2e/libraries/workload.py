@@ -85,7 +85,7 @@ def route(driver: Driver, command: str = "call", service: str = "orders") -> lis
 
 @contextmanager
 def working(drivers: list[Driver], work: Callable[[Driver, threading.Event], None]) -> Iterator[None]:
-    """Runs `work` for each driver during the block. The event tells it to stop."""
+    """Runs `work` for each driver during the block. It must stop when the event is set."""
     stop = threading.Event()
     with ThreadPoolExecutor() as pool:
         workers = pool.map(lambda driver: work(driver, stop), drivers)
