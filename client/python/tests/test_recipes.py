@@ -122,7 +122,7 @@ def test_a_leader_s_job_fails_if_it_loses_another_lock(client: Client) -> None:
 
 
 @pytest.mark.parametrize("by_role", [False, True])
-def test_a_consumer_that_cannot_acknowledge_gets_no_item(cluster: Cluster, client: Client, name: str, by_role: bool) -> None:
+def test_a_consumer_needs_the_right_to_acknowledge(cluster: Cluster, client: Client, name: str, by_role: bool) -> None:
     client.create("/jobs", acl=[quorate.Acl("world", "anyone", "cdrwa" if by_role else "cr")])
     if by_role:
         cluster.superuser.run("role", "grant", name, "ip:127.0.0.1")
