@@ -39,7 +39,7 @@ class Quorate:
     def attempt(self, *arguments, stdin=""):
         return attempt(*self.command, *arguments, stdin=stdin)
 
-    def run(self, *arguments, stdin=""):
+    def run(self, *arguments: object, stdin: str = "") -> str:
         return run(*self.command, *arguments, stdin=stdin)
 
     def expect(self, code, *arguments):
