@@ -48,6 +48,8 @@ impl Writer {
     pub(super) async fn prepare(&self) -> Result<ServiceFollower> {
         let client = &self.registry.client;
         self.declare().await?;
+        // A restore drops all locks, while their holders may still trust their sessions.
+        tokio::time::sleep(self.registry.restore_grace().await?.min(client.session_timeout())).await;
         let subscriber = ServiceFollower::start(client.clone(), self.service.clone()).await?;
         // A running instance falls back on the ring if the policy was changed during an outage.
         if self.earlier_sessions.is_empty() {

@@ -73,7 +73,6 @@ pub fn restore(
 
 /// Logs what the new cluster does not inherit from the old one.
 pub fn warn_of_losses() {
-    // Nothing records the locks that were taken after the state, so no restore can protect them.
     tracing::warn!(
         "the new cluster has no sessions, and clients of the old one may still believe in their locks, so it grants \
          none for 40 s. First stop the clients that have a longer session timeout, or a Consul session"

@@ -101,7 +101,7 @@ impl Discovery {
         let veto = |view: &View, session| overdue_revocation(view, session, renewal.shards.as_ref());
         let mut holdings = Holdings::default();
         match self.locks().sessions().renew_unless(lease.key(), &veto).await {
-            // A tenth of the TTL is left for the caller to stop. A restored cluster may wait only for `GRACE`.
+            // A tenth of the TTL is left for the caller to stop. `GRACE` is within the wait after a restore.
             Ok(ttl_ms) => holdings.validity = (Duration::from_millis(ttl_ms.into()) * 9 / 10).min(GRACE),
             // The caller needs the response to learn what it must release.
             Err(error) if error.kind == ErrorKind::GuardFailed => holdings.warning = Some(error.detail),
