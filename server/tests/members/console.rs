@@ -16,7 +16,7 @@ use quorate_proto::v1::{
     Acl, AclEntry, AcquireRequest, Create, CreateMode, CreateRequest, Instance, MultiOperation, MultiRequest,
     RegisterRequest, multi_operation,
 };
-use quorate_transport::security::{AdminAccess, TlsMode};
+use quorate_transport::security::AdminAccess;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -458,18 +458,8 @@ fn connector(trusted_ca: &Pair, own: Option<&Pair>) -> TlsConnector {
 async fn console_users_authenticate_with_client_certificates() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (authority, trusted_ca) = CertificateAuthority::create("tests", 1).expect("a CA");
-    let hosts = vec!["127.0.0.1".to_owned()];
-    let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
-    let write = |name: &str, text: &str| {
-        let path = directory.path().join(name);
-        std::fs::write(&path, text).expect("a file");
-        Some(path)
-    };
     let member = start(|settings| {
-        settings.client_tls = Some(TlsMode::Required);
-        settings.tls_certificate = write("own.pem", &own.certificate);
-        settings.tls_key = write("own-key.pem", &own.key);
-        settings.tls_client_ca = write("ca.pem", &trusted_ca.certificate);
+        crate::roles::require_tls(settings, directory.path(), &authority, &trusted_ca);
         settings.admin_access = Some(AdminAccess::Roles);
         settings.super_identities = Some("x509:CN=ann".into());
     })

@@ -1,6 +1,8 @@
 //! Tests authentication and role revocation on a member with TLS and roles. [`crate::permissions`] tests the
 //! permissions of each call.
 
+use std::path::Path;
+
 use quorate_ca::{CertificateAuthority, Owner, Pair};
 use quorate_config::Settings;
 use quorate_proto::v1::cluster_client::ClusterClient;
@@ -36,30 +38,35 @@ pub struct Member {
     directory: tempfile::TempDir,
 }
 
-pub async fn start() -> Member {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let (authority, trusted_ca) = CertificateAuthority::create("tests", 1).expect("a CA");
+/// Issues member 1's certificate into `directory`, and makes the member require one of that CA from each client.
+pub fn require_tls(settings: &mut Settings, directory: &Path, authority: &CertificateAuthority, ca: &Pair) {
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {
-        let path = directory.path().join(name);
+        let path = directory.join(name);
         std::fs::write(&path, text).expect("a file");
-        path
+        Some(path)
     };
+    settings.client_tls = Some(TlsMode::Required);
+    settings.tls_certificate = write("own.pem", &own.certificate);
+    settings.tls_key = write("own-key.pem", &own.key);
+    settings.tls_client_ca = write("ca.pem", &ca.certificate);
+}
+
+pub async fn start() -> Member {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (authority, trusted_ca) = CertificateAuthority::create("tests", 1).expect("a CA");
     let (port, peers, pages) = (free_port(), free_port(), free_port());
-    let settings = Settings {
+    let mut settings = Settings {
         client_listen: listen(port),
         peer_listen: listen(peers),
         http_listen: listen(pages),
-        client_tls: Some(TlsMode::Required),
         peer_tls: Some(TlsMode::Required),
         http_tls: Some(TlsMode::Required),
-        tls_certificate: Some(write("own.pem", &own.certificate)),
-        tls_key: Some(write("own-key.pem", &own.key)),
-        tls_client_ca: Some(write("ca.pem", &trusted_ca.certificate)),
         audit_log: Some(directory.path().join("audit.log")),
         ..Settings::default()
     };
+    require_tls(&mut settings, directory.path(), &authority, &trusted_ca);
     let running = InProcess::start(settings).await;
     Member { port, other_ports: [peers, pages], authority, trusted_ca, running, directory }
 }
