@@ -113,6 +113,11 @@ impl Task {
             self.watches.fail(&error);
             self.wanted_until = now;
         }
+        // Only the first session is sure to have a caller that gets this error.
+        let is_at_limit = fault.error.kind == ErrorKind::Overloaded && self.current.session.number > 0;
+        if is_at_limit && !std::mem::replace(&mut self.current.has_logged_limit, true) {
+            tracing::warn!(error = %fault.error, "cannot replace the expired session; retrying");
+        }
         self.shared.failure.send_replace(Some(fault.error));
     }
 

@@ -87,6 +87,7 @@ struct Current {
     cleanup_backoff: Backoff,
     claims: Claims,
     plain_nodes: PlainNodes,
+    has_logged_limit: bool,
 }
 
 impl Current {
@@ -105,6 +106,7 @@ impl Current {
             cleanup_backoff: Backoff::default(),
             claims: Claims::default(),
             plain_nodes: PlainNodes::default(),
+            has_logged_limit: false,
         }
     }
 }
