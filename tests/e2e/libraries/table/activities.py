@@ -121,7 +121,7 @@ def shared_lock(mode: str, rival: bytes, deployment: Deployment, fault: Fault) -
     yield
     expect_loss("lock", fault, [held])
     yield
-    eventually(lambda: (held.token in deployment.nodes(path)) == (held.ended == math.inf))
+    eventually(lambda: (held.token in deployment.nodes(SHARES, 2)) == (held.ended == math.inf))
     assert_kept("lock", fault, [held])
     if not fault.is_final:
         client.send("unlock", path)
