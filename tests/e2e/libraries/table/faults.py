@@ -65,13 +65,11 @@ def nothing(_: Deployment) -> Steps:
 
 
 def killed_member(deployment: Deployment) -> Steps:
-    deployment.proxy.pinned = None
     deployment.cluster.kill(deployment.member)
     yield
 
 
 def frozen_member(deployment: Deployment) -> Steps:
-    deployment.proxy.pinned = None
     with deployment.freezing, frozen(deployment.cluster.processes[deployment.member]):
         yield
 
@@ -87,13 +85,11 @@ def frozen_cluster(deployment: Deployment) -> Steps:
 
 def isolated_member(deployment: Deployment) -> Steps:
     """The client reaches its member, but the other members do not. The member takes some seconds to notice."""
-    deployment.proxy.pinned = None
     with deployment.peer_proxy.partition(deployment.member):
         yield
 
 
 def cut_off_member(deployment: Deployment) -> Steps:
-    deployment.proxy.pinned = None
     with deployment.proxy.partition(deployment.member):
         yield
 

@@ -48,6 +48,8 @@ def run(library: str, fault_name: str, names: list[str]) -> dict[str, str | None
             time.sleep(TTL / 2)
         stop_changing = deployment.repeat(lambda: fault.is_idle or deployment.change(), fault.setup.change_interval)
 
+        # A condition can make the client probe, and a spare connection must not lead to the fault's member too.
+        deployment.proxy.pinned = None
         with contextmanager(condition.hold)(deployment):
             before = deployment.totals()
             if "health" in names:
