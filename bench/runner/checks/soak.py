@@ -18,6 +18,7 @@ CYCLE_SECONDS = 30
 CYCLES_MIN = 8
 # How often each member gets each kind of request in a cycle.
 PASSES = 2
+SERVICES = "quorate_service_instances"
 
 
 def check(run: Run, options: argparse.Namespace) -> None:
@@ -82,7 +83,8 @@ def measure_cycle(client: Client, reference: Client, end: float) -> Sample:
             "descriptors": [usage.descriptors(pid) for pid in cluster.pids()],
             "threads": [usage.threads(pid) for pid in cluster.pids()],
             "disk, MiB": [usage.disk_mib(member.directory) for member in cluster.members],
-            "metric series": [len(member.metrics()) for member in cluster.members],
+            # A service that has gone keeps its series for longer than the run. Those have a limit of their own.
+            "metric series": [sum(SERVICES not in name for name in member.metrics()) for member in cluster.members],
             "CPU time, relative to a new cluster": [relative_cpu],
         },
         counts=client.call("status", cluster.members[0].address())["counts"],
