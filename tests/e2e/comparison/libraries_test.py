@@ -14,15 +14,15 @@ pytestmark = pytest.mark.timeout(1800)
 
 
 def released_library(work, language):
-    """Returns the library's directory in a new copy of the release, without the tests of private code."""
+    """Returns the library's directory in a new copy of the release, without the tests that no longer apply."""
     copy = shutil.copytree(builds.released_sources(".", ":!jepsen-tests"), work / "release")
     for line in Path(__file__).with_name("internal-tests.txt").read_text().splitlines():
         if line.startswith(f"client/{language}/"):
             test, reason = line.split(" # ")
             omissions.record("skipped", test, reason)
             file, _, method = test.partition("::")
-            if method and language == "go":
-                (copy / file).write_text((copy / file).read_text().replace(f"func {method}(", "func _("))
+            if method and language != "java":
+                (copy / file).write_text(re.sub(rf"(func|def) {method}\(", r"\1 _(", (copy / file).read_text()))
             elif method:
                 (copy / file).write_text(re.sub(rf"@Test(?=\s+void {method}\()", "", (copy / file).read_text()))
             else:
