@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
-use crate::id::Zxid;
+use crate::id::{Timestamp, Zxid};
 use crate::operations::bulk::RETIREMENT_MARK;
 use crate::watches::backdated::BackdatedChanges;
 
@@ -49,6 +49,8 @@ pub struct ClusterRecord {
     pub indexes: Indexes,
     /// The changes of bulk writes that the nodes' zxids do not show. Since cluster version 6.
     pub backdated: BackdatedChanges,
+    /// The zxid at which this cluster began from a restore, and the time of its first write. Since cluster version 9.
+    pub restore_point: Option<(Zxid, Timestamp)>,
 }
 
 /// The zxids of the last changes that leave no newer zxid in the nodes that they affect. With them, all members

@@ -219,6 +219,11 @@ impl ClusterVersion {
         self.0 >= 9
     }
 
+    /// Returns whether a restored cluster stores when it began. Since version 9.
+    pub(crate) fn records_restore_point(self) -> bool {
+        self.0 >= 9
+    }
+
     /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()

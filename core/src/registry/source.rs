@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceName;
 use super::{Health, Instance};
+use crate::tree::path::is_within;
 
 /// The parent of all sources.
 pub const ROOT: &str = "/quorate/sources";
@@ -84,6 +85,11 @@ pub fn path(source: &str) -> String {
 /// Returns the path of the lock that a source's syncer holds.
 pub fn lock_path(source: &str) -> String {
     format!("{ROOT}/{source}/lock")
+}
+
+/// Returns whether a path is within the lock of a source.
+pub fn is_in_lock(path: &str) -> bool {
+    is_within(path, ROOT) && path[ROOT.len()..].split('/').nth(2) == Some("lock")
 }
 
 /// Returns the name of the instance's source, if it has one.

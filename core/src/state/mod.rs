@@ -225,6 +225,7 @@ impl State {
         if self.cluster_version().nests_quotas() != nested_quotas {
             self.recount_quotas();
         }
+        self.record_restore_point();
         self.finish_command();
         let zxid = self.zxid;
         match outcome {

@@ -42,8 +42,11 @@ const ANCESTORS_MAX: usize = 32;
 
 impl State {
     /// Returns the zxid at which a restored cluster began, and the time of its first write if there has been one.
-    /// Returns `None` if the cluster was not restored, or if the change log no longer reaches back that far.
+    /// Returns `None` if the cluster was not restored, or if the change log lost that write before version 9.
     pub fn restore_point(&self) -> Option<(Zxid, Option<Timestamp>)> {
+        if let Some((zxid, began)) = self.cluster.restore_point {
+            return Some((zxid, Some(began)));
+        }
         if self.cluster.ancestors.is_empty() || self.changes.numbers().start > 0 {
             return None;
         }
@@ -53,6 +56,17 @@ impl State {
             .ok()?
             .find(|change| change.stat.mzxid == change.position.zxid);
         Some((self.changes.floor.zxid, first.map(|change| change.stat.mtime)))
+    }
+
+    /// Stores the restore point once it is complete. Locks depend on it for longer than a busy change log lasts.
+    pub(super) fn record_restore_point(&mut self) {
+        if self.cluster.restore_point.is_none()
+            && self.cluster_version().records_restore_point()
+            && let Some((zxid, Some(began))) = self.restore_point()
+        {
+            self.cluster.restore_point = Some((zxid, began));
+            self.rehash_cluster();
+        }
     }
 
     /// Converts this state, loaded from a snapshot, into the initial state of the new cluster `id`. Keeps the
@@ -93,10 +107,9 @@ impl State {
             // The new id is already random.
             unique_id: Some(id),
             ancestors,
-            boots: BTreeMap::new(),
             indexes: Indexes { restored: self.zxid, ..Indexes::default() },
             imports: std::mem::take(&mut self.cluster.imports),
-            backdated: Default::default(),
+            ..ClusterRecord::default()
         };
         self.recount_quotas();
         self.recount_budgets();
@@ -341,5 +354,9 @@ mod tests {
         assert_eq!(restored.digest(), restored.recompute_digest());
         let gap = restored.changes_since(Position::after(Zxid(before.0 + 5))).err();
         assert_eq!(gap.map(|error| error.kind), Some(ErrorKind::WatchGap));
+
+        restored.settings.change_log_bytes = 0;
+        restored.trim_change_log();
+        assert_eq!(restored.restore_point(), Some((Zxid(restored.zxid().0 - 1), Some(header.time))));
     }
 }

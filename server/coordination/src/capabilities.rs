@@ -20,7 +20,6 @@ use crate::access::AccessControl;
 use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
-use crate::restore_grace::RestorePoint;
 use crate::slow_requests::SlowRequests;
 use crate::write::Claimant;
 
@@ -100,7 +99,6 @@ pub struct Writes {
 pub struct Sessions {
     pub(crate) heartbeats: Opaque<Heartbeats>,
     pub(crate) deadlines: Arc<Deadlines>,
-    pub(crate) restore_point: Arc<RestorePoint>,
     pub(crate) availability: Opaque<Availability>,
     pub(crate) reads: Opaque<Reads>,
     pub(crate) writes: Opaque<Writes>,

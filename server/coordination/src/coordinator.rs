@@ -96,7 +96,6 @@ impl Coordinator {
             metrics: metrics.clone(),
         });
         let sessions = Arc::new(Sessions {
-            restore_point: Arc::default(),
             heartbeats: Opaque::new(Heartbeats::default()),
             deadlines,
             availability: availability.clone(),

@@ -4,13 +4,12 @@
 //! their checks. The period counts from the restored cluster's first write, so all members agree on it and a
 //! restart does not repeat it.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::registry::layout;
+use quorate_core::registry::{layout, source};
 use quorate_core::state::State;
 use quorate_core::tree::path::is_within;
 
@@ -23,10 +22,6 @@ pub const GRACE: Duration = Duration::from_millis(GRACE_MS.unsigned_abs());
 /// The longest session timeout with default settings. The actual limit is no guide, because some applications advise
 /// setting it to hours.
 const LOCK_DELAY_MS: i64 = 40_000;
-
-/// The result of [`State::restore_point`], once it is complete.
-#[derive(Debug, Default)]
-pub(crate) struct RestorePoint(OnceLock<(Zxid, Timestamp)>);
 
 /// A grace period that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -65,14 +60,8 @@ impl Sessions {
 
     fn period_after_restore(&self, length_ms: i64) -> Option<Grace> {
         let now = self.replica.time();
-        let (zxid, began) = match self.restore_point.0.get() {
-            Some(known) => *known,
-            None => match self.local.with_state(State::restore_point)? {
-                (zxid, Some(began)) => *self.restore_point.0.get_or_init(|| (zxid, began)),
-                (zxid, None) => (zxid, now),
-            },
-        };
-        let left = (began.0 + length_ms - now.0).min(length_ms);
+        let (zxid, began) = self.local.with_state(State::restore_point)?;
+        let left = (began.unwrap_or(now).0 + length_ms - now.0).min(length_ms);
         (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
     }
 }
@@ -87,10 +76,12 @@ pub fn too_early_for_locks(left: Duration) -> Error {
 }
 
 /// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, but in the
-/// registry only a shard's contender is. Instances must return within the grace period.
+/// registry only a shard's contender is. Instances must return within the grace period, and a syncer's lock
+/// guards only writes that this cluster fences.
 fn may_take_lock(operation: &Operation) -> bool {
     let is_lock = |Create { path, mode, .. }: &Create| {
-        mode.is_ephemeral() && (!is_within(path, layout::ROOT) || layout::is_in_shards(path))
+        let is_instance = is_within(path, layout::ROOT) && !layout::is_in_shards(path);
+        mode.is_ephemeral() && !is_instance && !source::is_in_lock(path)
     };
     match operation {
         Operation::Create(create) => is_lock(create),

@@ -9,6 +9,9 @@ from kazoo.client import KazooClient
 
 from support.cluster import Cluster
 from support.command_line import Quorate
+from support.polling import eventually
+
+from .zookeeper_sync_test import Sync
 
 CONFLICT = 4
 
@@ -67,8 +70,14 @@ def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, st
         restore(successor, work / "backup")
         assert "restored" in successor.cli.expect(CONFLICT, "lock", "/job", "--wait=0s", "--", "true")
         successor.cli.expect(CONFLICT, "lock", "/job", "--wait=2s", "--", "true")
+        # A syncer's writes are fenced, so it waits only if its providers do.
+        successor.cli.run("lock", "/quorate/sources/kubernetes/lock", "--wait=0s", "--", "true")
+        sync = Sync(successor, stack, work, "curator")
+        sync.start()
+        eventually(lambda: "was restored" in sync.log())
         with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
+        eventually(lambda: "syncing the source" in sync.log())
 
 
 def test_a_subtree_comes_only_from_this_cluster_or_its_ancestor(member: Cluster, stack: ExitStack, work: Path) -> None:

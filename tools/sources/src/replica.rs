@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 use quorate::failover::Backoff;
 use quorate::recipes::Lock;
-use quorate::{Client, Error, ErrorKind, Result};
+use quorate::{AclEntry, Client, CreateMode, Error, ErrorKind, Result};
 use quorate_backup::Report;
 use quorate_core::registry::source::{self, SourceRecord};
 
@@ -82,7 +82,12 @@ impl<S: Source> Replica<'_, S> {
         // A replica of another system must not even queue: its contender would keep the source from becoming stale.
         bind(&mut read_record(client, source).await?, self.system, identity)?;
         // The same holds for one that may not write. The cluster checks the right before this impossible version.
-        if let Err(error) = client.set(&source::path(source), "").version(i32::MIN).await
+        let mut probe = client.transaction().set_version(&source::path(source), "", i32::MIN);
+        if S::IS_EPHEMERAL {
+            // A restored cluster rejects this until the providers can register again.
+            probe = probe.create_with(&source::path(source), "", CreateMode::Ephemeral, AclEntry::open());
+        }
+        if let Err(error) = probe.await
             && error.kind() != ErrorKind::BadVersion
         {
             return Err(error);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::version::ClusterVersion;
 use crate::cluster::{Boot, ClusterRecord, Indexes};
 use crate::codec::primitives::{DecodeError, from_postcard};
+use crate::id::{Timestamp, Zxid};
 use crate::watches::backdated::{BackdatedChanges, Entries};
 
 /// One entry of the stored cluster record.
@@ -22,6 +23,7 @@ enum ClusterField {
     Import(String),
     Indexes(Indexes),
     Backdated(Entries),
+    RestorePoint((Zxid, Timestamp)),
 }
 
 impl ClusterRecord {
@@ -39,6 +41,7 @@ impl ClusterRecord {
         if *self.backdated.0 != Entries::default() {
             fields.push(ClusterField::Backdated(Entries::clone(&self.backdated.0)));
         }
+        fields.extend(self.restore_point.map(ClusterField::RestorePoint));
         let encode = || postcard::to_stdvec(&fields).expect("the cluster record is always serializable");
         self.cluster_version.has_cluster_record().then(encode)
     }
@@ -55,6 +58,7 @@ impl ClusterRecord {
                 ClusterField::Id(id) => record.id = id,
                 ClusterField::Indexes(indexes) => record.indexes = indexes,
                 ClusterField::Backdated(entries) => record.backdated = BackdatedChanges(entries.into()),
+                ClusterField::RestorePoint(point) => record.restore_point = Some(point),
                 ClusterField::UniqueId(id) => record.unique_id = Some(id),
                 ClusterField::Ancestor(id) => record.ancestors.push(id),
                 ClusterField::Boot { member, start } => {
@@ -90,10 +94,11 @@ mod tests {
             cluster_version: NEWEST_VERSION,
             id: 5,
             unique_id: Some(6),
+            restore_point: Some((Zxid(7), Timestamp(1))),
             ..Default::default()
         };
         let bytes = record.encode().expect("the newest version stores the record");
-        assert_eq!(bytes[3..], [1, 5, 4, 6]);
+        assert_eq!(bytes[3..], [1, 5, 4, 6, 8, 7, 2]);
         assert_eq!(ClusterRecord::decode(&bytes), Ok(record));
     }
 }
