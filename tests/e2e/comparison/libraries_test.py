@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(1800)
 def released_library(work, language):
     """Returns the library's directory in a new copy of the release, without the tests that no longer apply."""
     copy = shutil.copytree(builds.released_sources(".", ":!jepsen-tests"), work / "release")
-    for line in Path(__file__).with_name("internal-tests.txt").read_text().splitlines():
+    for line in Path(__file__).with_name("omitted-tests.txt").read_text().splitlines():
         if line.startswith(f"client/{language}/"):
             test, reason = line.split(" # ")
             omissions.record("skipped", test, reason)
