@@ -95,11 +95,6 @@ public final class ClaimTable {
     }
   }
 
-  /** Returns whether the session may hold anything. */
-  boolean hasSent() {
-    return !byXid.isEmpty();
-  }
-
   /** Returns a transaction that deletes some released nodes. Its guards make it harmless to repeat. */
   MultiRequest pendingReleases() {
     var request = MultiRequest.newBuilder();
