@@ -108,15 +108,8 @@ enum Command {
         /// Run one seed in this process, and print the end of its trace if it fails.
         #[arg(long)]
         seed: Option<u64>,
-        /// Number of parallel processes.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
-        /// Simulated duration of the fault phase for each seed.
-        #[arg(long, default_value = "20s", value_parser = parse_duration)]
-        time: Duration,
-        /// How the fault phase ends. By default, each seed picks its own ending.
-        #[arg(long)]
-        ending: Option<simulation::one::Ending>,
+        #[command(flatten)]
+        options: simulation::runner::Options,
         /// Run each seed in two processes and compare the traces.
         #[arg(long)]
         twice: bool,
@@ -141,15 +134,8 @@ enum Command {
         /// Seeds to try for each injected bug.
         #[arg(long, value_parser = parse_seed_list, default_value = "0..2000")]
         seeds: std::sync::Arc<Vec<u64>>,
-        /// Number of parallel processes.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
-        /// Simulated duration of the fault phase for each seed.
-        #[arg(long, default_value = "20s", value_parser = parse_duration)]
-        time: Duration,
-        /// How the fault phase ends. By default, each seed picks its own ending.
-        #[arg(long)]
-        ending: Option<simulation::one::Ending>,
+        #[command(flatten)]
+        options: simulation::runner::Options,
         /// The bugs to inject, comma-separated. Default: all.
         #[arg(long, value_delimiter = ',', value_parser = simulation::injected_bugs::parse)]
         bugs: Vec<(InjectedBug, &'static str)>,
@@ -271,27 +257,19 @@ fn main() -> ExitCode {
         },
         Command::Calibrate { time, dir } => calibrate(time, dir),
         Command::Soak(arguments) => series::soak::run(&arguments).map_err(RunError::from),
-        Command::Simulate { seed: Some(seed), time, ending, inject, trace, json, log, .. } => {
+        Command::Simulate { seed: Some(seed), options, inject, trace, json, log, .. } => {
             if let Some((bug, _)) = inject {
                 quorate_core::injected_bugs::inject(bug);
             }
-            return simulation::main::one(seed, time, ending, trace.as_deref(), json, log);
+            return simulation::main::one(seed, options.time, options.ending, trace.as_deref(), json, log);
         }
-        Command::Simulate { seeds, jobs, time, ending, twice, fail_fast, inject, .. } => {
-            return simulation::main::many(
-                &seeds,
-                jobs,
-                time,
-                ending,
-                twice,
-                fail_fast,
-                inject.map(|(_, name)| name),
-            );
+        Command::Simulate { seeds, options, twice, fail_fast, inject, .. } => {
+            return simulation::main::many(&seeds, options, twice, fail_fast, inject.map(|(_, name)| name));
         }
-        Command::InjectedBugs { seeds, jobs, time, ending, bugs } => {
+        Command::InjectedBugs { seeds, options, bugs } => {
             let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();
             let names = if names.is_empty() { simulation::injected_bugs::all() } else { names };
-            return simulation::injected_bugs::show(&names, &seeds, jobs, time, ending);
+            return simulation::injected_bugs::show(&names, &seeds, options);
         }
         Command::Compare(plan) => return simulation::comparison::main(&plan),
         Command::Releases(plan) => return series::releases::main(&plan),

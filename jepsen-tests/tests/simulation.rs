@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jepsen_tests::simulation::disk_latency::DiskFault;
 use jepsen_tests::simulation::one::Ending;
-use jepsen_tests::simulation::runner::{Batch, Summary, run};
+use jepsen_tests::simulation::runner::{Batch, Options, Summary, run};
 use quorate_core::injected_bugs::{InjectedBug, inject};
 use tokio::time::{sleep, timeout};
 
@@ -34,9 +34,7 @@ fn batch(seeds: impl IntoIterator<Item = u64>, time: Duration) -> Batch {
     Batch {
         program: PathBuf::from(env!("CARGO_BIN_EXE_jepsen-tests")),
         seeds: seeds.into_iter().collect(),
-        jobs: 2,
-        time,
-        ending: None,
+        options: Options { jobs: 2, time, ending: None },
         twice: false,
         fail_fast: false,
         bug: None,
@@ -65,7 +63,7 @@ fn short_seeds_pass_and_inject_faults() {
 #[test]
 fn a_healed_quorum_commits_while_other_faults_stay() {
     let mut batch = batch(SEEDS.end..SEEDS.end + 8, Duration::from_secs(4));
-    batch.ending = Some(Ending::Permanent);
+    batch.options.ending = Some(Ending::Permanent);
     let summary = run(&batch);
     assert_passed(&batch, &summary);
     for outcome in &summary.outcomes {
@@ -76,7 +74,7 @@ fn a_healed_quorum_commits_while_other_faults_stay() {
 #[test]
 fn damaged_members_heal_or_stop_and_lose_no_write() {
     let mut batch = batch(SEEDS.end..SEEDS.end + 8, Duration::from_secs(4));
-    batch.ending = Some(Ending::Damaged);
+    batch.options.ending = Some(Ending::Damaged);
     let summary = run(&batch);
     assert_passed(&batch, &summary);
     let faults = summary.outcomes.iter().flat_map(|outcome| outcome.faults.0.keys());
@@ -86,7 +84,7 @@ fn damaged_members_heal_or_stop_and_lose_no_write() {
 #[test]
 fn members_resume_after_passing_faults_and_lose_no_write() {
     let mut batch = batch(SEEDS.end..SEEDS.end + 6, Duration::from_secs(4));
-    batch.ending = Some(Ending::Passing);
+    batch.options.ending = Some(Ending::Passing);
     let summary = run(&batch);
     assert_passed(&batch, &summary);
     for outcome in &summary.outcomes {
@@ -98,7 +96,7 @@ fn members_resume_after_passing_faults_and_lose_no_write() {
 fn regression_seeds_pass_and_fail_with_their_bugs() {
     for (bug, ending, seed) in REGRESSION_SEEDS {
         let mut batch = batch([*seed], Duration::from_secs(8));
-        batch.ending = Some(*ending);
+        batch.options.ending = Some(*ending);
         assert_passed(&batch, &run(&batch));
         batch.bug = Some(bug);
         let failures = run(&batch).failures;

@@ -56,7 +56,6 @@ pub struct Size {
 pub async fn run(size: Size) -> Result<Measured, Failure> {
     let mut measured = Measured::default();
     let mut cluster = Cluster::start(Options::members(3)).await?;
-    cluster.wait_all_ready().await?;
     measured.note(format!("load average at the start: {}", load_average()));
     measured.note(format!("resident memory, empty: {}", memory(&cluster)));
     let mut clients = Vec::new();

@@ -2,11 +2,9 @@
 //! seed whose simulation detects it.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use quorate_core::injected_bugs::{HAS_INJECTED_BUGS, INJECTED_BUGS, InjectedBug};
 
-use super::one::Ending;
 use super::runner::{self, Batch, Failure};
 
 /// Parses the name of an injected bug.
@@ -38,13 +36,7 @@ pub fn all() -> Vec<&'static str> {
 
 /// For each of the deliberately injected `bugs`, simulates `seeds` until a simulation detects the bug. Prints
 /// a table with the seed and the reported violation for each bug.
-pub fn show(
-    bugs: &[&'static str],
-    seeds: &[u64],
-    jobs: usize,
-    time: Duration,
-    ending: Option<Ending>,
-) -> ExitCode {
+pub fn show(bugs: &[&'static str], seeds: &[u64], options: runner::Options) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
     println!("| injected bug | caught by | seed | seeds tried | time to catch |");
     println!("|---|---|---|---|---|");
@@ -53,9 +45,7 @@ pub fn show(
         let batch = Batch {
             program: program.clone(),
             seeds: seeds.to_vec(),
-            jobs,
-            time,
-            ending,
+            options,
             twice: false,
             fail_fast: true,
             bug: Some(*bug),

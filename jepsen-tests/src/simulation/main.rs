@@ -66,15 +66,13 @@ pub(super) fn exit_on_panic() {
 /// Simulates many seeds, each in a child process, and prints a summary.
 pub fn many(
     seeds: &[u64],
-    jobs: usize,
-    time: Duration,
-    ending: Option<Ending>,
+    options: runner::Options,
     twice: bool,
     fail_fast: bool,
     bug: Option<&'static str>,
 ) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
-    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, ending, twice, fail_fast, bug };
+    let batch = Batch { program, seeds: seeds.to_vec(), options, twice, fail_fast, bug };
     let summary = runner::run(&batch);
     runner::show(&batch, &summary);
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

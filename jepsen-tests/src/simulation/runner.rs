@@ -27,6 +27,20 @@ pub fn own_program() -> Option<PathBuf> {
     std::env::current_exe().inspect_err(report).ok()
 }
 
+/// The options of every command that simulates seeds.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Options {
+    /// Number of parallel processes.
+    #[arg(long, default_value_t = 2)]
+    pub jobs: usize,
+    /// Simulated duration of the fault phase for each seed.
+    #[arg(long, default_value = "20s", value_parser = crate::parse_duration)]
+    pub time: Duration,
+    /// How the fault phase ends. By default, each seed picks its own ending.
+    #[arg(long)]
+    pub ending: Option<Ending>,
+}
+
 /// A set of seeds and the options for running them.
 #[derive(Clone, Debug)]
 pub struct Batch {
@@ -34,12 +48,8 @@ pub struct Batch {
     pub program: PathBuf,
     /// The seeds to simulate.
     pub seeds: Vec<u64>,
-    /// The number of concurrent processes.
-    pub jobs: usize,
-    /// The simulated duration of each seed's fault phase.
-    pub time: Duration,
-    /// The ending of all seeds. By default, each seed picks its own.
-    pub ending: Option<Ending>,
+    /// How to simulate them.
+    pub options: Options,
     /// Run each seed in two processes and compare their traces.
     pub twice: bool,
     /// Stop at the first failing seed.
@@ -94,7 +104,7 @@ pub fn run(batch: &Batch) -> Summary {
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     let summary = Mutex::new(Summary::default());
     let seeds = batch.seeds.iter().take_while(|_| !batch.fail_fast || summary.lock().failures.is_empty());
-    crate::parallel::for_each(batch.jobs, seeds, |seed| {
+    crate::parallel::for_each(batch.options.jobs, seeds, |seed| {
         let result = run_seed(batch, *seed);
         let mut summary = summary.lock();
         match result {
@@ -149,8 +159,8 @@ fn run_seed(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
 fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     let mut command = Command::new(&batch.program);
     command.args(["simulate", "--json", "--seed", &seed.to_string()]);
-    command.args(["--time", &format!("{}ms", batch.time.as_millis())]);
-    if let Some(ending) = batch.ending {
+    command.args(["--time", &format!("{}ms", batch.options.time.as_millis())]);
+    if let Some(ending) = batch.options.ending {
         command.args(["--ending", ending.name()]);
     }
     if let Some(bug) = batch.bug {
@@ -248,8 +258,8 @@ pub fn show(batch: &Batch, summary: &Summary) {
 pub fn repeat(batch: &Batch, seed: u64) -> String {
     format!(
         "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms{}{}",
-        batch.time.as_millis(),
-        batch.ending.map(|ending| format!(" --ending {}", ending.name())).unwrap_or_default(),
+        batch.options.time.as_millis(),
+        batch.options.ending.map(|ending| format!(" --ending {}", ending.name())).unwrap_or_default(),
         batch.bug.map(|bug| format!(" --inject {bug}")).unwrap_or_default()
     )
 }

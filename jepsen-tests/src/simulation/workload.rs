@@ -16,7 +16,7 @@ use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation as Command};
-use quorate_core::operations::reply::{ReadReply, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::tree::znode::CreateMode;
 use tokio::sync::watch;
@@ -281,6 +281,65 @@ impl Worker {
         }
     }
 
+    /// Records a write, and returns its zxid if it succeeds. `complete` returns `None` for a result of another kind.
+    async fn record_write(
+        &mut self,
+        invocation: Operation,
+        command: Command,
+        expected: &[ErrorKind],
+        complete: impl FnOnce(WriteResult) -> Option<Operation>,
+    ) -> Option<u64> {
+        self.begin(invocation.clone());
+        let response = self.handle.write(command).await;
+        let written = self.written(response, expected);
+        let zxid = written.as_ref().ok().map(|(_, zxid)| *zxid);
+        let ended = match written.map(|(result, _)| complete(result)) {
+            Ok(operation) => operation.map_or(Ended::Unknown, |operation| Ended::Ok(operation, zxid)),
+            Err(ended) => ended,
+        };
+        self.end(invocation, ended);
+        zxid
+    }
+
+    /// Records a write for which `rejection` is a result. `operation` is told whether the write was applied.
+    async fn record_conditional_write(
+        &mut self,
+        operation: impl Fn(Option<bool>) -> Operation,
+        command: Command,
+        rejection: ErrorKind,
+    ) {
+        self.begin(operation(None));
+        let ended = match self.handle.write(command).await {
+            Ok(WriteReply { zxid, result: Err(error) }) if error.kind == rejection => {
+                Ended::Ok(operation(Some(false)), Some(zxid.0))
+            }
+            response => match self.written(response, &[]) {
+                Ok((_, zxid)) => Ended::Ok(operation(Some(true)), Some(zxid)),
+                Err(ended) => ended,
+            },
+        };
+        self.end(operation(None), ended);
+    }
+
+    /// Records a linearizable list, and returns whether it succeeds.
+    async fn record_list(
+        &mut self,
+        invocation: Operation,
+        request: ReadRequest,
+        complete: impl FnOnce(Vec<Child>) -> Operation,
+    ) -> bool {
+        self.begin(invocation.clone());
+        let response = self.handle.read(request, Consistency::Linearizable).await;
+        let ended = match self.was_read(response) {
+            Ok((ReadResult::Children { children, .. }, zxid)) => Ended::Ok(complete(children), Some(zxid)),
+            Ok(_) => Ended::Unknown,
+            Err(ended) => ended,
+        };
+        let is_read = matches!(ended, Ended::Ok(..));
+        self.end(invocation, ended);
+        is_read
+    }
+
     async fn read_register(&mut self, consistency: Consistency) {
         let key = self.random.u32(..REGISTERS);
         self.read_key(key, consistency).await;
@@ -314,102 +373,57 @@ impl Worker {
 
     async fn write_register(&mut self) {
         let (key, value) = (self.random.u32(..REGISTERS), self.tag());
-        let invocation = Operation::Write { key, value, version: None };
-        self.begin(invocation.clone());
-        let response = self.handle.write(set(register(key), value.to_string(), -1)).await;
-        let ended = match self.written(response, &[]) {
-            Ok((WriteResult::DataSet(stat), zxid)) => {
-                Ended::Ok(Operation::Write { key, value, version: Some(stat.version) }, Some(zxid))
-            }
-            Ok(_) => Ended::Unknown,
-            Err(ended) => ended,
+        let operation = |version| Operation::Write { key, value, version };
+        let complete = |result| match result {
+            WriteResult::DataSet(stat) => Some(operation(Some(stat.version))),
+            _ => None,
         };
-        self.end(invocation, ended);
+        self.record_write(operation(None), set(register(key), value.to_string(), -1), &[], complete).await;
     }
 
     async fn compare_and_set(&mut self) {
         let (key, value) = (self.random.u32(..REGISTERS), self.tag());
         let expected = self.seen.lock()[key as usize];
-        let invocation = Operation::CompareAndSet { key, expected, value, applied: None };
-        let completed = |applied| Operation::CompareAndSet { key, expected, value, applied };
-        self.begin(invocation.clone());
-        let response = self.handle.write(set(register(key), value.to_string(), expected)).await;
-        let ended = match response {
-            Ok(WriteReply { zxid, result: Err(error) }) if error.kind == ErrorKind::BadVersion => {
-                Ended::Ok(completed(Some(false)), Some(zxid.0))
-            }
-            response => match self.written(response, &[]) {
-                Ok((_, zxid)) => Ended::Ok(completed(Some(true)), Some(zxid)),
-                Err(ended) => ended,
-            },
-        };
-        self.end(invocation, ended);
+        let operation = |applied| Operation::CompareAndSet { key, expected, value, applied };
+        let command = set(register(key), value.to_string(), expected);
+        self.record_conditional_write(operation, command, ErrorKind::BadVersion).await;
     }
 
     async fn sequence(&mut self) {
         let tag = self.tag();
-        let invocation = Operation::Sequence { tag, number: None };
-        self.begin(invocation.clone());
         let node = create(format!("{SEQUENCE}/n-"), tag.to_string(), CreateMode::PersistentSequential);
-        let response = self.handle.write(Command::Create(node)).await;
-        let ended = match self.written(response, &[]) {
-            Ok((WriteResult::Created { path, .. }, zxid)) => {
-                Ended::Ok(Operation::Sequence { tag, number: number_of(&path) }, Some(zxid))
-            }
-            Ok(_) => Ended::Unknown,
-            Err(ended) => ended,
+        let complete = |result| match result {
+            WriteResult::Created { path, .. } => Some(Operation::Sequence { tag, number: number_of(&path) }),
+            _ => None,
         };
-        self.end(invocation, ended);
+        self.record_write(Operation::Sequence { tag, number: None }, Command::Create(node), &[], complete)
+            .await;
     }
 
     async fn read_sequence(&mut self) -> bool {
-        let invocation = Operation::ReadSequence { nodes: None };
-        self.begin(invocation.clone());
-        let response = self.handle.read(list(SEQUENCE, true), Consistency::Linearizable).await;
-        let ended = match self.was_read(response) {
-            Ok((ReadResult::Children { children, .. }, zxid)) => {
-                let nodes = children.iter().map(|child| {
-                    let tag = number(child.data.as_ref()).unwrap_or(u64::MAX);
-                    (number_of(&child.name).unwrap_or(u64::MAX), tag)
-                });
-                Ended::Ok(Operation::ReadSequence { nodes: Some(nodes.collect()) }, Some(zxid))
-            }
-            Ok(_) => Ended::Unknown,
-            Err(ended) => ended,
+        let complete = |children: Vec<Child>| {
+            let nodes = children.iter().map(|child| {
+                let tag = number(child.data.as_ref()).unwrap_or(u64::MAX);
+                (number_of(&child.name).unwrap_or(u64::MAX), tag)
+            });
+            Operation::ReadSequence { nodes: Some(nodes.collect()) }
         };
-        let is_read = matches!(ended, Ended::Ok(..));
-        self.end(invocation, ended);
-        is_read
+        self.record_list(Operation::ReadSequence { nodes: None }, list(SEQUENCE, true), complete).await
     }
 
     async fn add(&mut self) {
         let element = self.tag();
-        let invocation = Operation::Add { element };
-        self.begin(invocation.clone());
+        let add = Operation::Add { element };
         let node = create(format!("{SET}/{element}"), "", CreateMode::Persistent);
-        let response = self.handle.write(Command::Create(node)).await;
-        let ended = match self.written(response, &[]) {
-            Ok((_, zxid)) => Ended::Ok(invocation.clone(), Some(zxid)),
-            Err(ended) => ended,
-        };
-        self.end(invocation, ended);
+        self.record_write(add.clone(), Command::Create(node), &[], |_| Some(add)).await;
     }
 
     async fn read_set(&mut self) -> bool {
-        let invocation = Operation::ReadSet { elements: None };
-        self.begin(invocation.clone());
-        let response = self.handle.read(list(SET, false), Consistency::Linearizable).await;
-        let ended = match self.was_read(response) {
-            Ok((ReadResult::Children { children, .. }, zxid)) => {
-                let elements = children.iter().map(|child| child.name.parse().unwrap_or(u64::MAX));
-                Ended::Ok(Operation::ReadSet { elements: Some(elements.collect()) }, Some(zxid))
-            }
-            Ok(_) => Ended::Unknown,
-            Err(ended) => ended,
+        let complete = |children: Vec<Child>| {
+            let elements = children.iter().map(|child| child.name.parse().unwrap_or(u64::MAX));
+            Operation::ReadSet { elements: Some(elements.collect()) }
         };
-        let is_read = matches!(ended, Ended::Ok(..));
-        self.end(invocation, ended);
-        is_read
+        self.record_list(Operation::ReadSet { elements: None }, list(SET, false), complete).await
     }
 
     /// Writes two nodes in one transaction, or reads both atomically and checks that they are equal.
@@ -461,17 +475,11 @@ impl Worker {
 
     async fn change(&mut self) {
         let (node, change) = (self.random.u32(..WATCHED_NODES), self.tag());
-        let invocation = Operation::Change { node, number: change };
-        self.begin(invocation.clone());
-        let response = self.handle.write(set(format!("{WATCHED}/{node}"), change.to_string(), -1)).await;
-        let ended = match self.written(response, &[]) {
-            Ok((_, zxid)) => {
-                self.last_change.fetch_max(zxid, Ordering::Relaxed);
-                Ended::Ok(invocation.clone(), Some(zxid))
-            }
-            Err(ended) => ended,
-        };
-        self.end(invocation, ended);
+        let operation = Operation::Change { node, number: change };
+        let command = set(format!("{WATCHED}/{node}"), change.to_string(), -1);
+        if let Some(zxid) = self.record_write(operation.clone(), command, &[], |_| Some(operation)).await {
+            self.last_change.fetch_max(zxid, Ordering::Relaxed);
+        }
     }
 
     /// Tries to acquire the lock without waiting. On success, performs writes guarded by the fencing token,
@@ -511,13 +519,8 @@ impl Worker {
             self.use_lock(token).await;
         }
         let released = Operation::Release { token: token.0 };
-        self.begin(released.clone());
-        let response = self.handle.write(Command::Delete { path, version: -1 }).await;
-        let ended = match self.written(response, &[ErrorKind::NoNode]) {
-            Ok((_, zxid)) => Ended::Ok(released.clone(), Some(zxid)),
-            Err(ended) => ended,
-        };
-        self.end(released, ended);
+        let command = Command::Delete { path, version: -1 };
+        self.record_write(released.clone(), command, &[ErrorKind::NoNode], |_| Some(released)).await;
         if self.random.u32(..4) == 0 {
             self.use_lock(token).await;
         }
@@ -525,8 +528,7 @@ impl Worker {
     }
 
     async fn use_lock(&mut self, token: Zxid) {
-        let completed = |accepted| Operation::UseLock { token: token.0, accepted };
-        self.begin(completed(None));
+        let operation = |accepted| Operation::UseLock { token: token.0, accepted };
         let guarded = vec![
             MultiOperation::Guard(Guard::Lock { path: LOCK.into(), token }),
             MultiOperation::SetData {
@@ -535,16 +537,6 @@ impl Worker {
                 version: -1,
             },
         ];
-        let response = self.handle.write(Command::Multi(guarded)).await;
-        let ended = match response {
-            Ok(WriteReply { zxid, result: Err(error) }) if error.kind == ErrorKind::GuardFailed => {
-                Ended::Ok(completed(Some(false)), Some(zxid.0))
-            }
-            response => match self.written(response, &[]) {
-                Ok((_, zxid)) => Ended::Ok(completed(Some(true)), Some(zxid)),
-                Err(ended) => ended,
-            },
-        };
-        self.end(completed(None), ended);
+        self.record_conditional_write(operation, Command::Multi(guarded), ErrorKind::GuardFailed).await;
     }
 }

@@ -102,7 +102,6 @@ fn json(cli: &Cli) -> serde_json::Value {
 fn commands_streams_and_sessions_leave_a_frozen_member() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        cluster.wait_all_ready().await?;
         let endpoints = cluster.endpoints();
         run(&endpoints, "create /a one").await?;
         let watch = Cli::start(&endpoints, "watch /a")?;
@@ -263,7 +262,6 @@ fn a_command_ends_before_its_lock_passes_on_when_quorate_is_killed_or_stopped() 
 fn a_command_keeps_its_lock_while_the_leader_is_frozen() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        cluster.wait_all_ready().await?;
         let script = "echo >started; while [ ! -e done ]; do sleep 0.1; done";
         let mut holder = Cli::start_with(&cluster.endpoints(), "lock /lock -- sh -c", &[script])?;
         holder.prints("started", "\n").await;
@@ -282,7 +280,6 @@ fn a_command_keeps_its_lock_while_the_leader_is_frozen() -> Result<(), Failure> 
 fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
-        cluster.wait_all_ready().await?;
         let endpoints = cluster.endpoints();
         let backup = Cli::start(&endpoints, "backup run --to backup --every 100ms")?;
         backup.prints("stdout", "snapshot").await;

@@ -22,7 +22,6 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 fn an_outage_counts_against_no_timer_that_clients_renew() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        cluster.wait_all_ready().await?;
         let leader = cluster.leader().await?;
         let address = cluster.member(leader).client.clone();
         let connect = async || Client::builder().endpoints([address.clone()]).connect().await;
@@ -80,7 +79,6 @@ fn an_outage_counts_against_no_timer_that_clients_renew() -> Result<(), Failure>
 fn stalled_commits_do_not_count_against_a_session() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options { faults: true, ..Options::members(3) }).await?;
-        cluster.wait_all_ready().await?;
         let leader = cluster.leader().await?;
         let address = cluster.member(leader).client.clone();
         let client = Client::builder().endpoints([address.clone()]).connect().await?;

@@ -34,9 +34,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 async fn cluster() -> Cluster {
-    let mut cluster = Cluster::start(Options::members(3)).await.expect("the cluster starts");
-    cluster.wait_all_ready().await.expect("all members become ready");
-    cluster
+    Cluster::start(Options::members(3)).await.expect("the cluster starts")
 }
 
 async fn client(cluster: &Cluster) -> Client {

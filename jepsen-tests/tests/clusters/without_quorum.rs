@@ -13,7 +13,6 @@ const UNAVAILABLE: i32 = 5;
 fn each_command_promptly_reports_the_missing_quorum() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        cluster.wait_all_ready().await?;
         let leader = cluster.leader().await?;
         let left = cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != left).collect();
