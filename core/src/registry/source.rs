@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceName;
 use super::{Health, Instance};
-use crate::tree::path::is_within;
 
 /// The parent of all sources.
 pub const ROOT: &str = "/quorate/sources";
@@ -25,6 +24,8 @@ pub const SOURCE_KEY: &str = "quorate-source";
 pub const ORIGINAL_ID_KEY: &str = "quorate-id";
 /// The metadata key whose value is the weight that the source has given the instance, if it is not the default.
 pub const WEIGHT_KEY: &str = "quorate-weight";
+/// The start of [`SourceRecord::cluster`]'s entry for a source that reads this cluster's own ephemeral nodes.
+pub const ZOOKEEPER_PREFIX: &str = "zookeeper:";
 /// The metadata key that marks an instance as stale.
 const STALE_KEY: &str = "quorate-stale";
 /// The reason of an instance that is critical only because it is stale. It is part of the stored format.
@@ -85,11 +86,6 @@ pub fn path(source: &str) -> String {
 /// Returns the path of the lock that a source's syncer holds.
 pub fn lock_path(source: &str) -> String {
     format!("{ROOT}/{source}/lock")
-}
-
-/// Returns whether a path is within the lock of a source.
-pub fn is_in_lock(path: &str) -> bool {
-    is_within(path, ROOT) && path[ROOT.len()..].split('/').nth(2) == Some("lock")
 }
 
 /// Returns the name of the instance's source, if it has one.

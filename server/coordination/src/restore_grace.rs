@@ -9,9 +9,10 @@ use std::time::Duration;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::registry::{layout, source};
+use quorate_core::registry::layout;
+use quorate_core::registry::source::{self, SourceRecord, ZOOKEEPER_PREFIX};
 use quorate_core::state::State;
-use quorate_core::tree::path::is_within;
+use quorate_core::tree::path::{is_within, parent};
 
 use crate::Sessions;
 
@@ -55,7 +56,8 @@ impl Sessions {
 
     /// Returns the [`Sessions::restore_delay`] if a client may take the success of `operation` for a lock.
     pub fn restore_delay_of(&self, operation: &Operation) -> Option<Duration> {
-        may_take_lock(operation).then(|| self.restore_delay())?
+        let delay = may_take_lock(operation).then(|| self.restore_delay())??;
+        (!self.local.with_state(|state| is_kubernetes_contender(state, operation))).then_some(delay)
     }
 
     fn period_after_restore(&self, length_ms: i64) -> Option<Grace> {
@@ -76,12 +78,10 @@ pub fn too_early_for_locks(left: Duration) -> Error {
 }
 
 /// Returns whether a client may take the success of `operation` for a lock. Any ephemeral node can be one, but in the
-/// registry only a shard's contender is. Instances must return within the grace period, and a syncer's lock
-/// guards only writes that this cluster fences.
+/// registry only a shard's contender is. Instances must return within the grace period.
 fn may_take_lock(operation: &Operation) -> bool {
     let is_lock = |Create { path, mode, .. }: &Create| {
-        let is_instance = is_within(path, layout::ROOT) && !layout::is_in_shards(path);
-        mode.is_ephemeral() && !is_instance && !source::is_in_lock(path)
+        mode.is_ephemeral() && (!is_within(path, layout::ROOT) || layout::is_in_shards(path))
     };
     match operation {
         Operation::Create(create) => is_lock(create),
@@ -90,4 +90,14 @@ fn may_take_lock(operation: &Operation) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns whether `operation` joins the queue of a Kubernetes syncer's lock, which guards only fenced writes. A syncer
+/// of ZooKeeper's providers must wait as they do, or it would delete their instances.
+fn is_kubernetes_contender(state: &State, operation: &Operation) -> bool {
+    let Operation::Create(Create { path, .. }) = operation else { return false };
+    let path = parent(parent(path));
+    let record = state.peek(path).filter(|_| parent(path) == source::ROOT);
+    let record = record.and_then(|(_, data)| SourceRecord::decode(data?));
+    record.is_some_and(|record| record.cluster.iter().any(|id| !id.starts_with(ZOOKEEPER_PREFIX)))
 }

@@ -9,9 +9,6 @@ from kazoo.client import KazooClient
 
 from support.cluster import Cluster
 from support.command_line import Quorate
-from support.polling import eventually
-
-from .zookeeper_sync_test import Sync
 
 CONFLICT = 4
 
@@ -64,6 +61,8 @@ def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_
 
 def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, stack: ExitStack, work: Path) -> None:
     successor = stack.enter_context(Cluster(1))
+    member.cli.run("put", "/quorate/sources/kubernetes", '{"cluster": ["a-uid"]}')
+    member.cli.run("put", "/quorate/sources/curator", '{"cluster": ["zookeeper:default:/services"]}')
     with member.cli.holding("/job", "--session-timeout=40s") as holder:
         back_up(member, work / "backup")
         member.kill(0)
@@ -72,12 +71,9 @@ def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, st
         successor.cli.expect(CONFLICT, "lock", "/job", "--wait=2s", "--", "true")
         # A syncer's writes are fenced, so it waits only if its providers do.
         successor.cli.run("lock", "/quorate/sources/kubernetes/lock", "--wait=0s", "--", "true")
-        sync = Sync(successor, stack, work, "curator")
-        sync.start()
-        eventually(lambda: "was restored" in sync.log())
+        successor.cli.expect(CONFLICT, "lock", "/quorate/sources/curator/lock", "--wait=0s", "--", "true")
         with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
-        eventually(lambda: "syncing the source" in sync.log())
 
 
 def test_a_subtree_comes_only_from_this_cluster_or_its_ancestor(member: Cluster, stack: ExitStack, work: Path) -> None:

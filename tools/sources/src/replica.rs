@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 use quorate::failover::Backoff;
 use quorate::recipes::Lock;
-use quorate::{AclEntry, Client, CreateMode, Error, ErrorKind, Result};
+use quorate::{Client, Error, ErrorKind, Result};
 use quorate_backup::Report;
 use quorate_core::registry::source::{self, SourceRecord};
 
@@ -82,12 +82,10 @@ impl<S: Source> Replica<'_, S> {
         // A replica of another system must not even queue: its contender would keep the source from becoming stale.
         bind(&mut read_record(client, source).await?, self.system, identity)?;
         // The same holds for one that may not write. The cluster checks the right before this impossible version.
-        let path = &source::path(source);
-        expect_bad_version(client.set(path, "").version(i32::MIN).await)?;
-        if S::IS_EPHEMERAL {
-            // A restored cluster returns `Unavailable` for this until the providers can register again.
-            let probe = client.transaction().check(path, i32::MIN);
-            expect_bad_version(probe.create_with(path, "", CreateMode::Ephemeral, AclEntry::open()).await)?;
+        if let Err(error) = client.set(&source::path(source), "").version(i32::MIN).await
+            && error.kind() != ErrorKind::BadVersion
+        {
+            return Err(error);
         }
         let lock = Lock::new(client, source::lock_path(source)).data(self.options.replica.clone());
         let guard = lock.try_acquire().await?;
@@ -108,10 +106,6 @@ impl<S: Source> Replica<'_, S> {
             outcome = syncer.run() => outcome,
         }
     }
-}
-
-fn expect_bad_version<T>(outcome: Result<T>) -> Result<()> {
-    outcome.err().filter(|error| error.kind() != ErrorKind::BadVersion).map_or(Ok(()), Err)
 }
 
 async fn read_record(client: &Client, source: &str) -> Result<SourceRecord> {

@@ -34,8 +34,6 @@ pub trait Source: Sync {
     type Change: Send + 'static;
     /// The syncer's copy of one scope.
     type View: Default + Send;
-    /// Whether the system consists of this cluster's ephemeral nodes, which a restore drops and holds back.
-    const IS_EPHEMERAL: bool = false;
 
     /// Starts an endless watch of one scope.
     fn watch(&self, client: &Client, scope: &Scope) -> BoxStream<'static, Event<Self::Change>>;

@@ -12,7 +12,7 @@ use quorate::failover::Backoff;
 use quorate::{Child, Client, Consistency, Error, ErrorKind, EventKind, Result, Stat, Watch, WatchEvent};
 use quorate_core::registry::instance::TEXT_BYTES_MAX;
 use quorate_core::registry::names::{check_text, to_label};
-use quorate_core::registry::source::ORIGINAL_ID_KEY;
+use quorate_core::registry::source::{ORIGINAL_ID_KEY, ZOOKEEPER_PREFIX};
 use quorate_core::registry::{Alias, ServiceName, registration};
 use quorate_core::tree::path::join;
 use tokio::time::{Instant, sleep_until};
@@ -75,7 +75,7 @@ impl Retrying {
         self.client = self.client.ensure_session().await?;
         self.follower = Some(Follower::start(self.client.clone(), self.settings.clone()).await?);
         let ZooKeeper { path, namespace, .. } = &self.settings;
-        Ok(Event::Identity([format!("zookeeper:{namespace}:{path}")].into()))
+        Ok(Event::Identity([format!("{ZOOKEEPER_PREFIX}{namespace}:{path}")].into()))
     }
 }
 

@@ -41,7 +41,6 @@ impl Source for ZooKeeper {
     type Change = (ServiceName, Listing);
     /// Services without nodes are absent.
     type View = BTreeMap<ServiceName, Listing>;
-    const IS_EPHEMERAL: bool = true;
 
     fn watch(&self, client: &Client, _scope: &Scope) -> BoxStream<'static, Event<Self::Change>> {
         let warnings = exposure::warnings(client.clone(), self.clone()).map(Event::Warning);
