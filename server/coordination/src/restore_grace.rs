@@ -99,5 +99,5 @@ fn is_kubernetes_contender(state: &State, operation: &Operation) -> bool {
     let path = parent(parent(path));
     let record = state.peek(path).filter(|_| parent(path) == source::ROOT);
     let record = record.and_then(|(_, data)| SourceRecord::decode(data?));
-    record.is_some_and(|record| record.cluster.iter().any(|id| !id.starts_with(ZOOKEEPER_PREFIX)))
+    record.is_some_and(|record| !record.cluster.iter().any(|id| id.starts_with(ZOOKEEPER_PREFIX)))
 }

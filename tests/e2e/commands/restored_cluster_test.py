@@ -61,7 +61,7 @@ def test_later_revocations_and_counters_survive(member: Cluster, work: Path, is_
 
 def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, stack: ExitStack, work: Path) -> None:
     successor = stack.enter_context(Cluster(1))
-    member.cli.run("put", "/quorate/sources/kubernetes", '{"cluster": ["a-uid"]}')
+    member.cli.run("put", "/quorate/sources/kubernetes", "{}")
     member.cli.run("put", "/quorate/sources/curator", '{"cluster": ["zookeeper:default:/services"]}')
     with member.cli.holding("/job", "--session-timeout=40s") as holder:
         back_up(member, work / "backup")
