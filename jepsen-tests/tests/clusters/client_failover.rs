@@ -279,7 +279,7 @@ fn a_command_keeps_its_lock_while_the_leader_is_frozen() -> Result<(), Failure> 
 #[test]
 fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
+        let cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
         let endpoints = cluster.endpoints();
         let backup = Cli::start(&endpoints, "backup run --to backup --every 100ms")?;
         backup.prints("stdout", "snapshot").await;

@@ -34,7 +34,7 @@ async fn rejection(client: &RegistryClient<Channel>, request: RegisterRequest) -
 #[test]
 fn bad_registrations_are_rejected_and_flapping_is_throttled() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3).flag("--check-targets", "127.0.0.1/32")).await?;
+        let cluster = Cluster::start(Options::members(3).flag("--check-targets", "127.0.0.1/32")).await?;
         let channel = admin::channel(&cluster.member(1).client).await.map_err(Failure::Broken)?;
         let frontend = RegistryClient::new(channel);
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
