@@ -168,6 +168,11 @@ impl Scenario {
                 .map_err(|error| error.to_string())?;
             sleep(Duration::from_secs(1)).await;
         }
+        // A member can write before it has the cluster version that clients need.
+        while !hosts.iter().any(|host| shared.network.find(host.node).is_some_and(|at| at.clients.is_some()))
+        {
+            sleep(POLL_INTERVAL).await;
+        }
         shared.network.set_snapshot_times(self.snapshots);
         for host in &hosts {
             shared.network.set_uplink(host.node, self.uplinks.map(|(rate, depth)| Uplink::new(rate, depth)));
