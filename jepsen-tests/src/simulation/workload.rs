@@ -301,7 +301,7 @@ impl Worker {
         zxid
     }
 
-    /// Records a write for which `rejection` is a result. `operation` is told whether the write was applied.
+    /// Records a write for which `rejection` is a result. `operation` receives whether the write was applied.
     async fn record_conditional_write(
         &mut self,
         operation: impl Fn(Option<bool>) -> Operation,
