@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use quorate_proto::v1;
-use quorate_testing::zookeeper::code::{AUTH, GET_DATA};
+use quorate_testing::zookeeper::code::{AUTH, GET_DATA, SET_DATA};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -17,7 +17,7 @@ use tonic::{Code, Request, Status};
 use crate::permission_table::{Row, instance, message, of_web, rows};
 use crate::permissions::Encoded;
 use crate::shared_cluster::{SharedCluster, in_subtree};
-use crate::support::{WAIT_TIMEOUT, Wire, read};
+use crate::support::{WAIT_TIMEOUT, Wire, read, set};
 use crate::zookeeper_permissions::{call, text};
 
 const SESSION: &str = "quorate.v1.Session/Open";
@@ -51,7 +51,7 @@ const ACCOUNTS: &str = r#"
     done >&2"#;
 const REVOCATIONS: &str = "quorate tls revoke --dir clients clients/revoked.pem
     quorate role revoke shop token:demoted; quorate role revoke operator token:demoted
-    quorate user remove removed; echo another-password | quorate user passwd changed; quorate token revoke revoked";
+    echo another-password | quorate user passwd changed; quorate token revoke revoked; quorate user remove removed";
 
 /// One caller's open streams.
 struct Streams {
@@ -79,6 +79,8 @@ async fn revocation_ends_every_kind_of_stream() {
         (open(&cluster, "certificate", "revoked", None).await, false),
     ];
     cluster.run_as("ann", REVOCATIONS).await;
+    // The user's roles are gone too, and this write reaches its watches before the next check of its streams.
+    assert_eq!(call(&mut kept.zookeeper, SET_DATA, &set("/retail", b"")).error, 0);
 
     for (Streams { calls, mut zookeeper }, has_status) in ending {
         for (name, ended) in calls {
