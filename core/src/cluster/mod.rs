@@ -49,7 +49,7 @@ pub struct ClusterRecord {
     pub indexes: Indexes,
     /// The changes of bulk writes that the nodes' zxids do not show. Since cluster version 6.
     pub backdated: BackdatedChanges,
-    /// The zxid at which this cluster began from a restore, and the time of its first write. Since cluster version 9.
+    /// The zxid at which this cluster began from a restore, and the start of its wait. Since cluster version 9.
     pub restore_point: Option<(Zxid, Timestamp)>,
 }
 

@@ -80,6 +80,7 @@ pub use kv::KvListing;
 pub use loader::{LoadError, StateLoader};
 pub use lock_listing::{LockQueue, QueuedNode};
 pub use node_ops::EPHEMERALS_MAX;
+pub use restore::RESTORE_WAIT_MS;
 pub use session_ops::SKIPPED_REPLIES_MAX;
 pub use tenant_quota::QuotaUse;
 use transaction::Transaction;
@@ -345,6 +346,7 @@ impl State {
     }
 
     fn advance_time(&mut self, time: Timestamp) {
+        self.extend_restore_wait(time);
         self.time = self.time.max(time);
         let window = self.settings.request_window_ms.max(0);
         let floor = Timestamp(self.time.0.saturating_sub(window));

@@ -40,8 +40,14 @@ const ZXID_JUMP: u64 = 1 << 40;
 /// and the oldest ids are dropped first.
 const ANCESTORS_MAX: usize = 32;
 
+/// For how long a restored cluster grants no lock: the longest session timeout with default settings. The actual limit is
+/// no guide, because some applications advise setting it to hours.
+pub const RESTORE_WAIT_MS: i64 = 40_000;
+/// How much of the time between two entries counts towards that wait. The leader writes one each second meanwhile.
+const GAP_MS_MAX: i64 = 2_000;
+
 impl State {
-    /// Returns the zxid at which a restored cluster began, and the time of its first write if there has been one.
+    /// Returns the zxid at which a restored cluster began, and the start of its wait if there has been a write.
     /// Returns `None` if the cluster was not restored, or if the change log lost that write before version 9.
     pub fn restore_point(&self) -> Option<(Zxid, Option<Timestamp>)> {
         if let Some((zxid, began)) = self.cluster.restore_point {
@@ -56,6 +62,23 @@ impl State {
             .ok()?
             .find(|change| change.stat.mzxid == change.position.zxid);
         Some((self.changes.floor.zxid, first.map(|change| change.stat.mtime)))
+    }
+
+    /// Returns whether the wait after a restore had begun and not ended at the last entry.
+    pub fn waits_after_restore(&self) -> bool {
+        matches!(self.restore_point(), Some((_, Some(began))) if self.time.0 - began.0 < RESTORE_WAIT_MS)
+    }
+
+    /// Extends the wait if the next entry's `time` is far ahead. In a step of the clocks, no time passes for old holders.
+    pub(super) fn extend_restore_wait(&mut self, time: Timestamp) {
+        let excess = time.0.saturating_sub(self.time.0).saturating_sub(GAP_MS_MAX);
+        if excess > 0
+            && self.waits_after_restore()
+            && let Some((_, began)) = &mut self.cluster.restore_point
+        {
+            began.0 += excess;
+            self.rehash_cluster();
+        }
     }
 
     /// Stores the restore point once it is complete. Locks depend on it for longer than a busy change log lasts.
@@ -358,5 +381,17 @@ mod tests {
         restored.settings.change_log_bytes = 0;
         restored.trim_change_log();
         assert_eq!(restored.restore_point(), Some((Zxid(restored.zxid().0 - 1), Some(header.time))));
+
+        restored.start_clean();
+        // A step of the clocks counts as two seconds, and starts no wait after the end.
+        let mut wait_lasts_at = |seconds: i64| {
+            let header = EntryHeader { time: Timestamp(1000 * seconds), ..header };
+            let operation = Operation::DigestMark;
+            restored.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
+            assert_eq!(restored.digest(), restored.recompute_digest());
+            restored.waits_after_restore()
+        };
+        assert!((1..=5).chain(3600..3633).all(&mut wait_lasts_at));
+        assert!(![3633, 7200].into_iter().any(wait_lasts_at));
     }
 }

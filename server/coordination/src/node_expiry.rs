@@ -47,6 +47,10 @@ impl Sessions {
             if leader != Some(self.member) {
                 continue;
             }
+            if local.with_state(State::waits_after_restore) {
+                // That wait advances only with the log. If the queue is full, other entries advance it.
+                let _ = self.writes.propose_internal(term, Operation::DigestMark);
+            }
             let now = Instant::now();
             if now >= containers_next
                 && self.expire_nodes(term, &mut deadlines, Queue::Containers, &clock).await

@@ -1,8 +1,8 @@
 //! The grace period after a restore, in which clients keep the instances that they have, and get no lock.
 //!
 //! A restore drops all sessions, so ephemeral instances are missing until they have registered again and passed
-//! their checks. The period counts from the restored cluster's first write, so all members agree on it and a
-//! restart does not repeat it.
+//! their checks. The period counts the time in the log since the restored cluster's first write, so all members agree
+//! on it, a restart does not repeat it, and a step of the clocks does not end it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
 use quorate_core::registry::layout;
 use quorate_core::registry::source::{self, SourceRecord, ZOOKEEPER_PREFIX};
-use quorate_core::state::State;
+use quorate_core::state::{RESTORE_WAIT_MS, State};
 use quorate_core::tree::path::{is_within, parent};
 
 use crate::Sessions;
@@ -20,9 +20,6 @@ use crate::Sessions;
 const GRACE_MS: i64 = 30_000;
 /// The length of the period.
 pub const GRACE: Duration = Duration::from_millis(GRACE_MS.unsigned_abs());
-/// The longest session timeout with default settings. The actual limit is no guide, because some applications advise
-/// setting it to hours.
-const LOCK_DELAY_MS: i64 = 40_000;
 
 /// A grace period that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +48,7 @@ impl Sessions {
     /// Returns for how long no session gets a lock or a shard. A restore drops all locks, while their holders may still
     /// trust their last renewals.
     pub fn restore_delay(&self) -> Option<Duration> {
-        Some(self.period_after_restore(LOCK_DELAY_MS)?.left)
+        Some(self.period_after_restore(RESTORE_WAIT_MS)?.left)
     }
 
     /// Returns the [`Sessions::restore_delay`] if a client may take the success of `operation` for a lock.
@@ -61,9 +58,11 @@ impl Sessions {
     }
 
     fn period_after_restore(&self, length_ms: i64) -> Option<Grace> {
-        let now = self.replica.time();
+        // Read the time first, because an entry in between can only move the start forward.
+        let (time, applied_at) = self.local.time();
         let (zxid, began) = self.local.with_state(State::restore_point)?;
-        let left = (began.unwrap_or(now).0 + length_ms - now.0).min(length_ms);
+        let now = time.0 + applied_at.elapsed().as_millis() as i64;
+        let left = (began.map_or(now, |began| began.0) + length_ms - now).min(length_ms);
         (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
     }
 }

@@ -74,6 +74,7 @@ def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, st
         successor.cli.expect(CONFLICT, "lock", "/quorate/sources/curator/lock", "--wait=0s", "--", "true")
         with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
+            successor.cli.run("lock", "/another", "--wait=0s", "--", "true")
 
 
 def test_a_subtree_comes_only_from_this_cluster_or_its_ancestor(member: Cluster, stack: ExitStack, work: Path) -> None:
