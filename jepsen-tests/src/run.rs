@@ -76,6 +76,21 @@ impl LongFaults {
 }
 
 impl Plan {
+    /// Returns the smallest plan: three members, and one gRPC worker with one operation per second.
+    pub fn new(workload: &str, nemeses: &[&str], time_ms: u64) -> Plan {
+        Plan {
+            workload: workload.into(),
+            nemesis: nemeses.iter().map(|name| (*name).to_owned()).collect(),
+            members: 3,
+            time_ms,
+            seed: 1,
+            workers: 1,
+            rate: 1,
+            protocol: Protocol::Grpc,
+            long: LongFaults::default(),
+        }
+    }
+
     /// Returns the shell command that repeats this run.
     pub fn command(&self) -> String {
         format!("cargo run -p jepsen-tests --profile harness -- {}", self.arguments().join(" "))

@@ -65,20 +65,9 @@ fn verdict(plan: &Plan, outcome: &Result<Outcome, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::Protocol;
 
     fn summary(nemesis: &[&str], faults: u64, panics: &[&str]) -> String {
-        let plan = Plan {
-            workload: "set".into(),
-            nemesis: nemesis.iter().map(|name| (*name).to_owned()).collect(),
-            members: 3,
-            time_ms: 1_000,
-            seed: 1,
-            workers: 1,
-            rate: 1,
-            protocol: Protocol::Grpc,
-            long: Default::default(),
-        };
+        let plan = Plan::new("set", nemesis, 1_000);
         let panics = panics.iter().map(|line| (*line).to_owned()).collect();
         let network_description = String::new();
         verdict(

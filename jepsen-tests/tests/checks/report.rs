@@ -7,7 +7,6 @@ use jepsen_tests::checkers::{Finding, check_all};
 use jepsen_tests::history::{History, Kind, NEMESIS, Operation};
 use jepsen_tests::report;
 use jepsen_tests::run::{Outcome, Plan};
-use jepsen_tests::workloads::Protocol;
 
 fn fault(healed: bool) -> Operation {
     Operation::Fault { nemesis: "isolate-leader".into(), healed, members: vec![2] }
@@ -15,17 +14,7 @@ fn fault(healed: bool) -> Operation {
 
 fn page(history: &History) -> String {
     let findings: Vec<Finding> = check_all(&[Box::new(Linearizable { initial: (0, 0) })], history);
-    let plan = Plan {
-        workload: "register".into(),
-        nemesis: vec!["isolate-leader".into()],
-        members: 3,
-        time_ms: 1_000,
-        seed: 77,
-        workers: 2,
-        rate: 10,
-        protocol: Protocol::Grpc,
-        long: Default::default(),
-    };
+    let plan = Plan { seed: 77, workers: 2, rate: 10, ..Plan::new("register", &["isolate-leader"], 1_000) };
     let outcome = Outcome {
         plan,
         network_description: "loopback".into(),

@@ -2,21 +2,10 @@
 
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Protocol;
 
 pub fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
     let directory = tempfile::tempdir()?;
-    let plan = Plan {
-        workload: workload.into(),
-        nemesis: vec![nemesis.into()],
-        members: 3,
-        time_ms: 12_000,
-        seed: 3,
-        workers: 4,
-        rate: 150,
-        protocol: Protocol::Grpc,
-        long: Default::default(),
-    };
+    let plan = Plan { seed: 3, workers: 4, rate: 150, ..Plan::new(workload, &[nemesis], 12_000) };
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());
     Ok(())

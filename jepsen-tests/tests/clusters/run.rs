@@ -6,23 +6,12 @@ use jepsen_tests::history::History;
 use jepsen_tests::nemesis::Schedule;
 use jepsen_tests::run::{HISTORY_FILE, Plan, RunError, load, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Protocol;
 
 #[test]
 fn a_short_run_under_kills_is_valid_and_saved() -> Result<(), RunError> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path().join("run");
-    let plan = Plan {
-        workload: "register".into(),
-        nemesis: vec!["kill-leader".into()],
-        members: 3,
-        time_ms: 10_000,
-        seed: 2,
-        workers: 4,
-        rate: 200,
-        protocol: Protocol::Grpc,
-        long: Default::default(),
-    };
+    let plan = Plan { seed: 2, workers: 4, rate: 200, ..Plan::new("register", &["kill-leader"], 10_000) };
     let outcome = run_local(run(&plan, &directory))?;
     assert!(outcome.is_valid(), "{outcome:#?}");
     assert_eq!(load(&directory)?, outcome);
@@ -40,17 +29,7 @@ fn a_short_run_under_kills_is_valid_and_saved() -> Result<(), RunError> {
 
 #[test]
 fn an_unknown_workload_is_rejected_with_its_name() {
-    let plan = Plan {
-        workload: "regster".into(),
-        nemesis: Vec::new(),
-        members: 3,
-        time_ms: 1,
-        seed: 0,
-        workers: 1,
-        rate: 1,
-        protocol: Protocol::Grpc,
-        long: Default::default(),
-    };
+    let plan = Plan { seed: 0, ..Plan::new("regster", &[], 1) };
     let error =
         run_local(run(&plan, std::path::Path::new("nowhere"))).expect_err("an unknown workload is rejected");
     assert!(error.to_string().contains("regster"), "{error}");

@@ -18,17 +18,7 @@ use serde_json::{Value, json};
 
 fn history_of(workload: &str, nemesis: &str) -> Result<History, RunError> {
     let directory = tempfile::tempdir()?;
-    let plan = Plan {
-        workload: workload.into(),
-        nemesis: vec![nemesis.into()],
-        members: 3,
-        time_ms: 6000,
-        seed: 2,
-        workers: 6,
-        rate: 60,
-        protocol: Default::default(),
-        long: Default::default(),
-    };
+    let plan = Plan { seed: 2, workers: 6, rate: 60, ..Plan::new(workload, &[nemesis], 6000) };
     let outcome = run_local(run(&plan, directory.path()))?;
     assert!(outcome.panics.is_empty(), "{outcome:#?}");
     Ok(History::read(&directory.path().join(HISTORY_FILE))?)
