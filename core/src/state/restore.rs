@@ -69,9 +69,16 @@ impl State {
         matches!(self.restore_point(), Some((_, Some(began))) if self.time.0 - began.0 < RESTORE_WAIT_MS)
     }
 
-    /// Extends the wait if the next entry's `time` is far ahead. In a step of the clocks, no time passes for old holders.
+    /// Returns how much of the `gap_ms` since the last entry counts towards that wait. A long gap may be a step of the
+    /// clocks, in which no time passes for old holders, or an outage, in which no instance can register.
+    pub fn counted_gap_ms(&self, gap_ms: i64) -> i64 {
+        if self.cluster.restore_point.is_some() { gap_ms.min(GAP_MS_MAX) } else { gap_ms }
+    }
+
+    /// Extends the wait by what does not count of the gap before an entry at `time`.
     pub(super) fn extend_restore_wait(&mut self, time: Timestamp) {
-        let excess = time.0.saturating_sub(self.time.0).saturating_sub(GAP_MS_MAX);
+        let gap_ms = time.0.saturating_sub(self.time.0);
+        let excess = gap_ms - self.counted_gap_ms(gap_ms);
         if excess > 0
             && self.waits_after_restore()
             && let Some((_, began)) = &mut self.cluster.restore_point

@@ -12,7 +12,7 @@ use quorate_core::operations::command::{Create, MultiOperation, Operation};
 use quorate_core::registry::layout;
 use quorate_core::registry::source::{self, SourceRecord, ZOOKEEPER_PREFIX};
 use quorate_core::state::{RESTORE_WAIT_MS, State};
-use quorate_core::tree::path::{is_within, parent};
+use quorate_core::tree::path::{is_within, last_name, parent};
 
 use crate::Sessions;
 
@@ -61,7 +61,8 @@ impl Sessions {
         // Read the time first, because an entry in between can only move the start forward.
         let (time, applied_at) = self.local.time();
         let (zxid, began) = self.local.with_state(State::restore_point)?;
-        let now = time.0 + applied_at.elapsed().as_millis() as i64;
+        let gap_ms = applied_at.elapsed().as_millis() as i64;
+        let now = time.0 + self.local.with_state(|state| state.counted_gap_ms(gap_ms));
         let left = (began.map_or(now, |began| began.0) + length_ms - now).min(length_ms);
         (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
     }
@@ -95,8 +96,8 @@ fn may_take_lock(operation: &Operation) -> bool {
 /// of ZooKeeper's providers must wait as they do, or it would delete their instances.
 fn is_kubernetes_contender(state: &State, operation: &Operation) -> bool {
     let Operation::Create(Create { path, .. }) = operation else { return false };
-    let path = parent(parent(path));
-    let record = state.peek(path).filter(|_| parent(path) == source::ROOT);
+    let (queue, path) = (parent(path), parent(parent(path)));
+    let record = state.peek(path).filter(|_| queue == source::lock_path(last_name(path)));
     let record = record.and_then(|(_, data)| SourceRecord::decode(data?));
     record.is_some_and(|record| !record.cluster.iter().any(|id| id.starts_with(ZOOKEEPER_PREFIX)))
 }

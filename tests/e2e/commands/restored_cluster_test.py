@@ -71,7 +71,8 @@ def test_a_lock_waits_for_its_holder_from_before_the_restore(member: Cluster, st
         successor.cli.expect(CONFLICT, "lock", "/job", "--wait=2s", "--", "true")
         # A syncer's writes are fenced, so it waits only if its providers do.
         successor.cli.run("lock", "/quorate/sources/kubernetes/lock", "--wait=0s", "--", "true")
-        successor.cli.expect(CONFLICT, "lock", "/quorate/sources/curator/lock", "--wait=0s", "--", "true")
+        for other in "curator/lock", "kubernetes/other":
+            successor.cli.expect(CONFLICT, "lock", f"/quorate/sources/{other}", "--wait=0s", "--", "true")
         with successor.cli.holding("/job", "--session-timeout=4s"):
             assert holder.poll() is not None
             successor.cli.run("lock", "/another", "--wait=0s", "--", "true")
