@@ -19,6 +19,7 @@ use quorate_frontends::credentials::{authenticate, has_credentials};
 use quorate_transport::security::socket::Caller;
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::caller::to_status;
@@ -188,6 +189,15 @@ where
             let access = shared.coordinator.authorizer().access();
             let response = inner.call(Request::from_parts(head, body));
             let Some(dependency) = dependency else { return response.await };
+            let (coordinator, sent) = (shared.coordinator.clone(), identities.borrow().clone());
+            // A user's removal takes its roles too, and a call may fail for lack of those first.
+            let name_cause = move |headers: &mut HeaderMap| {
+                if Status::from_header_map(headers).is_some_and(|status| status.code() != Code::Ok)
+                    && let Err(error) = coordinator.authorizer().check_credentials(&sent)
+                {
+                    let _ = to_status(error).add_header(headers);
+                }
+            };
             let revoked = async move {
                 if is_blocking {
                     // Wait until the handler has read the message. An error means that it adds no identities.
@@ -202,13 +212,15 @@ where
                     .await
             };
             if !is_blocking {
-                return Ok(response.await?.map(|body| end_when(body, revoked.boxed())));
+                return Ok(response.await?.map(|body| end_when(body, revoked.boxed(), name_cause)));
             }
-            tokio::select! {
+            let mut response = tokio::select! {
                 biased;
-                response = response => response,
-                error = revoked => Ok(to_status(error).into_http()),
-            }
+                response = response => response?,
+                error = revoked => to_status(error).into_http(),
+            };
+            name_cause(response.headers_mut());
+            Ok(response)
         }))
     }
 }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
@@ -94,24 +94,29 @@ where
                 return Ok(to_status(error).into_http());
             }
             let stale = async move { Error::from(coordinator.availability().until_stale().await) }.boxed();
-            Ok(response.await?.map(|body| end_when(body, stale)))
+            Ok(response.await?.map(|body| end_when(body, stale, |_| ())))
         }))
     }
 }
 
-/// Returns a response body that ends with an error status as soon as `end` resolves.
-pub(super) fn end_when(body: Body, end: BoxFuture<'static, Error>) -> Body {
-    Body::new(GuardedBody { body, end: Some(end) })
+/// Returns a response body that ends with an error status as soon as `end` resolves. If `body` ends first, `amend`
+/// gets its trailers.
+pub(super) fn end_when<F>(body: Body, end: BoxFuture<'static, Error>, amend: F) -> Body
+where
+    F: Fn(&mut HeaderMap) + Send + Unpin + 'static,
+{
+    Body::new(GuardedBody { body, amend, end: Some(end) })
 }
 
-struct GuardedBody {
+struct GuardedBody<F> {
     body: Body,
+    amend: F,
     /// A future that resolves to the error with which to end the stream. `None` once the stream has been
     /// ended.
     end: Option<BoxFuture<'static, Error>>,
 }
 
-impl http_body::Body for GuardedBody {
+impl<F: Fn(&mut HeaderMap) + Unpin> http_body::Body for GuardedBody<F> {
     type Data = Bytes;
     type Error = Status;
 
@@ -123,10 +128,15 @@ impl http_body::Body for GuardedBody {
         // tonic never splits a message across body frames, so ending the stream after any frame cannot
         // truncate a message.
         let Poll::Ready(reason) = end.poll_unpin(context) else {
-            return Pin::new(&mut self.body).poll_frame(context);
+            return Pin::new(&mut self.body).poll_frame(context).map_ok(|mut frame| {
+                if let Some(trailers) = frame.trailers_mut() {
+                    (self.amend)(trailers);
+                }
+                frame
+            });
         };
         (self.end, self.body) = (None, Body::empty());
-        let mut trailers = http::HeaderMap::new();
+        let mut trailers = HeaderMap::new();
         let added = to_status(reason).add_header(&mut trailers);
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_core::access::accounts;
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{AttachEpoch, SessionId, Timestamp};
+use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::operations::request::{WatchId, WatchKind};
 use quorate_core::state::State;
 use quorate_core::tree::path::parent;
@@ -97,22 +97,20 @@ impl Inner {
             match roots.find(|root| self.watches.is_registered(watcher, id, root, WatchKind::Recursive)) {
                 Some(root) if *root == *path => self.recheck(state, watcher, root, WatchKind::Recursive),
                 Some(_) => {}
-                None => self.deny(state, watcher, &path),
+                None => self.deny(watcher, &path),
             }
         }
     }
 
     fn recheck(&self, state: &State, id: WatcherId, path: &str, kind: WatchKind) {
         if self.watchers.get(&id).is_some_and(|watcher| !watcher.may_watch(state, path, kind)) {
-            self.deny(state, id, path);
+            self.deny(id, path);
         }
     }
 
-    fn deny(&self, state: &State, watcher: WatcherId, path: &str) {
-        if let Some(Watcher { outbox, identities, denial: Some(kind), .. }) = self.watchers.get(&watcher) {
-            let denial = Error::new(*kind, format!("the watch on {path} has lost its READ permission"));
-            // The removal of a user takes its roles too, and is the cause to report. An expiry takes none.
-            outbox.close(state.check_credentials(identities, Timestamp(0)).err().unwrap_or(denial));
+    fn deny(&self, watcher: WatcherId, path: &str) {
+        if let Some(Watcher { outbox, denial: Some(kind), .. }) = self.watchers.get(&watcher) {
+            outbox.close(Error::new(*kind, format!("the watch on {path} has lost its READ permission")));
         }
     }
 }
