@@ -22,7 +22,7 @@ use quorate_core::state::{Applied, Caller, CommandOutcome, State, StateLoader};
 use quorate_core::watches::change::Value;
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
-use steps::{Step, identities, resolve, steps, without_detail};
+use steps::{Step, identities, resolve, steps, watch_kinds, without_detail};
 use versions::{upgraded, versions};
 
 /// The maximum number of steps in one test case.
@@ -83,19 +83,10 @@ fn watch_steps() -> impl Strategy<Value = Vec<WatchStep>> {
         ];
         proptest::strategy::Union::new(paths).prop_map(str::to_owned)
     };
-    let kind = || {
-        prop_oneof![
-            Just(WatchKind::Data),
-            Just(WatchKind::Exists),
-            Just(WatchKind::Child),
-            Just(WatchKind::Persistent),
-            Just(WatchKind::Recursive)
-        ]
-    };
     let step = prop_oneof![
-        12 => (0u64..4, 0u64..3, path(), kind(), any::<bool>())
+        12 => (0u64..4, 0u64..3, path(), watch_kinds(), any::<bool>())
             .prop_map(|(watcher, id, path, kind, with_value)| WatchStep::Add { watcher, id, path, kind, with_value }),
-        3 => (0u64..4, proptest::option::of(0u64..3), path(), proptest::option::of(kind()))
+        3 => (0u64..4, proptest::option::of(0u64..3), path(), proptest::option::of(watch_kinds()))
             .prop_map(|(watcher, id, path, kind)| WatchStep::Remove { watcher, id, path, kind }),
         1 => (0u64..4).prop_map(|watcher| WatchStep::RemoveWatcher { watcher }),
     ];

@@ -23,7 +23,7 @@ use quorate_core::tree::znode::CreateMode;
 use quorate_core::watches::change::{Change, EventKind, WatchEvent};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
-use steps::{Step, resolve};
+use steps::{Step, resolve, watch_kinds};
 use versions::{upgraded, versions};
 
 /// The maximum number of steps in one test case.
@@ -54,16 +54,9 @@ enum Action {
 
 fn schedule() -> impl Strategy<Value = Vec<Action>> {
     const PATHS: [&str; 8] = ["/", "/", "/a", "/a", "/b", "/c", "/a/b", "/b/a"];
-    let kind = prop_oneof![
-        Just(WatchKind::Data),
-        Just(WatchKind::Exists),
-        Just(WatchKind::Child),
-        Just(WatchKind::Persistent),
-        Just(WatchKind::Recursive)
-    ];
     let event = prop_oneof![
         30 => (1usize..8).prop_map(Action::Commands),
-        6 => (proptest::sample::select(&PATHS[..]), kind, prop::bool::weighted(0.2))
+        6 => (proptest::sample::select(&PATHS[..]), watch_kinds(), prop::bool::weighted(0.2))
             .prop_map(|(path, kind, from_start)| Action::Watch { path, kind, from_start }),
         3 => prop_oneof![2 => Just(0usize), 3 => 1usize..6].prop_map(|lost| Action::Disconnect { lost }),
         8 => any::<bool>().prop_map(|restarted| Action::Resume { restarted }),

@@ -16,6 +16,7 @@ use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber,
 use quorate_core::operations::command::{
     CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
 };
+use quorate_core::operations::request::WatchKind;
 use quorate_core::tree::znode::CreateMode;
 
 use crate::naive::{Kind, Model};
@@ -416,4 +417,9 @@ fn resolve_guard(guard: &mut Guard, model: &Model) {
 /// Returns `error` without its human-readable detail.
 pub fn without_detail(error: &Error) -> Error {
     Error { detail: String::new(), ..error.clone() }
+}
+
+pub fn watch_kinds() -> impl Strategy<Value = WatchKind> {
+    use WatchKind::{Child, Data, Exists, Persistent, Recursive};
+    proptest::sample::select(vec![Data, Exists, Child, Persistent, Recursive])
 }

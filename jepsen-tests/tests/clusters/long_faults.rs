@@ -6,22 +6,12 @@
 
 use jepsen_tests::run::{LongFaults, Plan, RunError, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Protocol;
 
 fn check(nemesis: &str) -> Result<(), RunError> {
     let directory = tempfile::tempdir()?;
-    let plan = Plan {
-        workload: "probes".into(),
-        nemesis: vec![nemesis.into()],
-        members: 3,
-        time_ms: 0,
-        seed: 1,
-        workers: 1,
-        rate: 1,
-        protocol: Protocol::Grpc,
-        // Each fault lasts longer than the 4 s session timeout of the probe clients.
-        long: LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) },
-    };
+    // Each fault lasts longer than the 4 s session timeout of the probe clients.
+    let long = LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) };
+    let plan = Plan { long, ..Plan::new("probes", &[nemesis], 0) };
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults == 2, "{}: {outcome:#?}", plan.command());
     Ok(())
