@@ -189,11 +189,11 @@ where
             let access = shared.coordinator.authorizer().access();
             let response = inner.call(Request::from_parts(head, body));
             let Some(dependency) = dependency else { return response.await };
-            let (coordinator, sent) = (shared.coordinator.clone(), identities.borrow().clone());
+            let (coordinator, current) = (shared.coordinator.clone(), identities.clone());
             // A user's removal takes its roles too, and a call may fail for lack of those first.
             let name_cause = move |headers: &mut HeaderMap| {
-                if Status::from_header_map(headers).is_some_and(|status| status.code() != Code::Ok)
-                    && let Err(error) = coordinator.authorizer().check_credentials(&sent)
+                if Status::from_header_map(headers).map(|end| end.code()) == Some(Code::PermissionDenied)
+                    && let Err(error) = coordinator.authorizer().check_credentials(&current.borrow())
                 {
                     let _ = to_status(error).add_header(headers);
                 }
@@ -204,7 +204,6 @@ where
                     let _ = identities.changed().await;
                 }
                 let own = identities.borrow().clone();
-                drop(identities);
                 shared
                     .coordinator
                     .authorizer()
