@@ -49,6 +49,8 @@ def test_a_lock_and_a_session_outlive_their_first_token_and_its_key(issuer, clus
         call(requests=[{"xid": 1, "auth": {"scheme": "token", "credential": issuer.token().encode()}}])
         wait_for_expiry(cluster, issuer.token(ttl=8))
         assert "sso:shop:web" in call(requests=[{"xid": 2, "who_am_i": {}}])
+        with pytest.raises(grpc.RpcError, match="INVALID_ARGUMENT"):
+            call(requests=[{"xid": 3, "write_number": 2, "delete": {"path": "/apps/shop/x"}}])
         frames.put(None)
     assert holder.returncode == 0
 
