@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -22,9 +23,9 @@ var leaseRequests = []request{
 		return registration.Close()
 	}},
 	{"lease/register-same-id", func(ctx context.Context, u *user) error {
-		// A restarted process has the id of its predecessors.
+		// A restarted process has the id of its predecessors. The id changes before the member would throttle it.
 		instance := newInstance()
-		instance.Id = u.service
+		instance.Id = fmt.Sprint(u.service, "-", u.restarts.Add(1)/10)
 		registration, err := u.library.Register(ctx, churnedService, instance)
 		if err != nil {
 			return err

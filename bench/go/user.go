@@ -67,6 +67,7 @@ type user struct {
 	// loaded is the service whose instances report their load, in turn.
 	loaded      *followedService
 	loadReports int
+	restarts    atomic.Int64
 }
 
 // addUser takes QUEUE_LENGTH and the addresses GRPC ZOOKEEPER CONSUL DNS HTTP. It connects to that member, and creates
