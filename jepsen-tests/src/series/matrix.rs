@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Profile;
 use crate::nemesis::Nemesis;
 use crate::run::{Plan, RunError, find_nemesis, find_workload};
-use crate::workloads::{Protocol, Workload};
+use crate::workloads::Workload;
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
@@ -144,15 +144,11 @@ impl Matrix {
     fn one(&self, workload: String, nemesis: String) -> Row {
         let (arguments, at) = (&self.arguments, now());
         let plan = Plan {
-            workload,
-            nemesis: vec![nemesis],
             members: arguments.members,
-            time_ms: arguments.time.as_millis() as u64,
             seed: arguments.seed,
             workers: 6,
             rate: arguments.rate,
-            protocol: Protocol::Grpc,
-            long: Default::default(),
+            ..Plan::new(&workload, &[&nemesis], arguments.time.as_millis() as u64)
         };
         let dir = self.dir.join(format!("{}-{}-{}-{at}", plan.workload, plan.nemesis[0], plan.seed));
         let outcome = super::run_in_subprocess(&plan, &dir);

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::ClusterError;
 use crate::run::Plan;
-use crate::workloads::Protocol;
 use crate::{nemesis, workloads};
 
 /// The command-line arguments of `soak`.
@@ -82,15 +81,7 @@ fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) ->
     if nemeses.len() > 1 {
         nemeses.retain(|name| *name != "none");
     }
-    Plan {
-        workload: workloads[random.usize(..workloads.len())].name().into(),
-        nemesis: nemeses.into_iter().map(str::to_owned).collect(),
-        members: if random.u32(..4) == 0 { 5 } else { 3 },
-        time_ms: time.as_millis() as u64,
-        seed,
-        workers: 6,
-        rate,
-        protocol: Protocol::Grpc,
-        long: Default::default(),
-    }
+    let workload = workloads[random.usize(..workloads.len())].name();
+    let members = if random.u32(..4) == 0 { 5 } else { 3 };
+    Plan { members, seed, workers: 6, rate, ..Plan::new(workload, &nemeses, time.as_millis() as u64) }
 }
