@@ -110,7 +110,9 @@ fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<()
         cluster.cut_off(leader)?;
 
         assert_eq!(end_of(stream).await.code(), Code::Unavailable);
-        assert!(!zookeeper.reads().await);
+        // Another task closes this connection, and may wake up slightly later than the stream's.
+        let end = timeout(Duration::from_secs(2), zookeeper.0.read_u8()).await;
+        end.expect("the member closes the connection").expect_err("the member sends nothing");
         assert!(!is_ready(&cluster, leader).await && is_ready(&cluster, leader % 3 + 1).await);
         let mut client = znodes(&cluster, leader).await;
         assert_eq!(get_root(&mut client, Level::Session).await, Ok(()));
