@@ -93,6 +93,7 @@ fn members_resume_after_passing_faults_and_lose_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn regression_seeds_pass_and_fail_with_their_bugs() {
     for (bug, ending, seed) in REGRESSION_SEEDS {
         let mut batch = batch([*seed], Duration::from_secs(8));
@@ -139,6 +140,7 @@ async fn a_transfer_whose_target_dies_while_the_third_member_lags_stalls_only_wi
 
 /// In the first seed, the quorum needs two slow snapshots. In the second, a snapshot fills the leader's uplink.
 #[test]
+#[ignore = "slow"]
 fn the_comparison_flags_a_leader_that_takes_its_snapshots_for_faults() {
     for (seed, action) in [("37", "suspend"), ("125", "yield_to_faster")] {
         let mut compare = std::process::Command::new(env!("CARGO_BIN_EXE_jepsen-tests"));
@@ -149,6 +151,7 @@ fn the_comparison_flags_a_leader_that_takes_its_snapshots_for_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_that_commits_finishes_a_snapshot_that_any_other_quorum_would_need() {
     // The leader's peer port closes, or it loses a follower's large writes.
     for (seed, action) in

@@ -32,7 +32,7 @@ runs:
     - uses: Swatinem/rust-cache@v2
       if: inputs.check != ''
       with:
-        shared-key: ${{ inputs.check == 'lint' && 'lint' || 'debug' }}
+        shared-key: ${{ (inputs.check == 'lint' || inputs.check == 'rustdoc') && 'lint' || 'debug' }}
         save-if: ${{ inputs.check == 'lint' || inputs.check == 'test-programs' }}
     - uses: actions/cache@v4
       if: inputs.check != ''
