@@ -24,7 +24,7 @@ run_checks() {
   tree=$(current_tree)
   select_checks "$@"
   # These would test another program, or a part of a suite, under the name of the whole check.
-  unset QUORATED QUORATE PREBUILT WHEEL PYTEST_ADDOPTS SUITE_FLAGS SKIP LANGUAGES LIBRARIES TABLE_SEED
+  unset QUORATED QUORATE PREBUILT WHEEL PYTEST_ADDOPTS SUITE_FLAGS SKIP LANGUAGES LIBRARIES
   # What the checks of this run share.
   CHECKS_STATE=$(mktemp --directory)
   export CHECKS_STATE

@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import random
 import traceback
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -17,23 +16,11 @@ from .faults import FAULTS
 
 LIBRARIES = ("go", "java", "python", "rust")
 PAIRS = [f"{fault}+{condition}" for fault in PAIRED_FAULTS for condition in CONDITIONS]
+TRIALS = list(itertools.product([*FAULTS, *PAIRS], LIBRARIES))
 
 
 def applicable(fault, library):
     return [activity for activity in ACTIVITIES if not reason(NOT_APPLICABLE, fault, library, activity)]
-
-
-def possible(faults, libraries):
-    return [each for each in itertools.product(faults, libraries) if applicable(*each)]
-
-
-def sample():
-    """Returns all trials, or with $TABLE_SEED one fault for each library, and a few pairs."""
-    if not (seed := os.environ.get("TABLE_SEED")):
-        return possible([*FAULTS, *PAIRS], LIBRARIES)
-    chooser = random.Random(seed)
-    singles = [chooser.choice(possible(FAULTS, [library])) for library in LIBRARIES]
-    return singles + chooser.sample(possible(PAIRS, LIBRARIES), int(os.environ.get("TABLE_PAIRS", "2")))
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +41,7 @@ def trials(request):
 
 
 @pytest.mark.parametrize(
-    ("fault", "library", "activity"), [(*each, activity) for each in sample() for activity in applicable(*each)]
+    ("fault", "library", "activity"), [(*each, activity) for each in TRIALS for activity in applicable(*each)]
 )
 def test_cell(trials, fault, library, activity):
     if error := trials[fault, library].exception():
